@@ -230,6 +230,7 @@ pub struct PodNetwork {
     /// Is notified when `rules` have been replaced.
     rules_changed: tokio::sync::Notify,
     rules_file: RulesFile,
+    policy_tables: Arc<policy::Tables>,
     translation: Option<Arc<Translation>>,
     /// Whether the kernel has the rules of `kept_clients`.
     keeps_clients: bool,
@@ -267,6 +268,7 @@ impl PodNetwork {
             .flat_map(|(_, pod)| config.pod_cidr.pair(pod).all());
         let (rules_file, kept) = RulesFile::load(&config.dir, attached);
         let rules = policy::Shared::new(RwLock::new(Arc::new(kept)));
+        let policy_tables = Arc::new(policy::Tables::new(Arc::clone(&node), config.clone()));
         let sockets = HoldSockets::open(&node, config.families()).await.inspect_err(|error| {
             warn!(
                 error = error as &dyn std::error::Error,
@@ -325,6 +327,7 @@ impl PodNetwork {
             rules,
             rules_changed: tokio::sync::Notify::new(),
             rules_file,
+            policy_tables,
             translation,
             keeps_clients: kept_clients.is_ok(),
             hold,
@@ -516,18 +519,8 @@ impl PodNetwork {
     /// # Errors
     /// The kernel refused the rules, and the previous ones stay in force; or the rules could not be saved for
     /// the next agent.
-    pub async fn set_rules(&self, mut rules: policy::Rules) -> Result<(), Error> {
-        // The host always reaches its pods, as the node itself does.
-        let host = egress::host::address(&self.config).all().map(IpNet::from);
-        let host = policy::Allow {
-            others: Some(host.map(Into::into).collect()),
-            ports: None,
-        };
-        let restricted = rules.values_mut().filter_map(|pod| pod.ingress.as_mut());
-        for ingress in restricted {
-            ingress.push(host.clone());
-        }
-        let rules = Arc::new(rules);
+    pub async fn set_rules(&self, rules: policy::Rules) -> Result<(), Error> {
+        let rules = Arc::new(self.admitting_host(rules));
         self.enforce(&rules).await?;
         *self.rules.write() = Arc::clone(&rules);
         self.rules_changed.notify_waiters();
@@ -536,17 +529,49 @@ impl PodNetwork {
             .map_err(Error::of("write the rules of network policies"))
     }
 
+    /// Gives the kernel a part of the rules of a later [`Self::set_rules`], which then need not wait for that
+    /// part. Other changes go on meanwhile.
+    ///
+    /// # Errors
+    /// The kernel refused the rules.
+    pub async fn stage_rules(&self, rules: policy::Rules) -> Result<policy::Staged, Error> {
+        self.policy_tables.stage(&self.admitting_host(rules)).await
+    }
+
+    /// Lets the host reach its pods, as the node itself does.
+    fn admitting_host(&self, mut rules: policy::Rules) -> policy::Rules {
+        let host = egress::host::address(&self.config).all().map(IpNet::from);
+        let host = policy::Allow {
+            others: Some(host.map(Into::into).collect()),
+            ports: None,
+        };
+        for ingress in rules.values_mut().filter_map(|pod| pod.ingress.as_mut()) {
+            ingress.push(host.clone());
+        }
+        rules
+    }
+
     /// Installs these rules in the kernel.
-    async fn enforce(&self, rules: &Arc<policy::Rules>) -> Result<(), Error> {
-        let new = Arc::clone(rules);
-        let config = self.config.clone();
+    async fn enforce(&self, rules: &policy::Rules) -> Result<(), Error> {
+        // After a failure every chain is created anew, which restores a table that another program has removed.
+        if self.try_enforce(rules).await.is_err() {
+            self.try_enforce(rules).await?;
+        }
+        let tables = Arc::clone(&self.policy_tables);
+        tokio::spawn(async move { tables.sweep().await });
+        Ok(())
+    }
+
+    async fn try_enforce(&self, rules: &policy::Rules) -> Result<(), Error> {
+        let staged = self.policy_tables.stage(rules).await?;
+        let tables = Arc::clone(&self.policy_tables);
         let denials = self.translation.as_deref().map(Translation::denials);
         run_in_node(&self.node, move || -> Result<(), Refused> {
             let Some(denials) = denials else {
-                return policy::apply(&new, &config, false).map(drop);
+                return tables.activate(staged, false).map(drop);
             };
             denials.collect();
-            denials.start_over(policy::apply(&new, &config, true)?);
+            denials.start_over(tables.activate(staged, true)?);
             Ok(())
         })
         .await

@@ -1,8 +1,8 @@
-//! Lists the chains that others have attached to hooks.
+//! Lists chains and sets: those of a table, and the chains that others have attached to hooks.
 
 use std::{fmt, io};
 
-use super::{DROP, GETCHAIN, Hook, dump_request};
+use super::{DROP, Family, GETCHAIN, Hook, dump_request};
 use crate::netlink::{Attributes, Netlink, attribute, number};
 
 /// `NFTA_CHAIN_*`.
@@ -40,12 +40,38 @@ pub(crate) fn base_chains() -> io::Result<Vec<BaseChain>> {
     Ok(chains)
 }
 
+/// Returns the names of the chains of a table in the calling thread's namespace, the oldest first.
+pub(crate) fn chain_names(family: Family, table: &str) -> io::Result<Vec<String>> {
+    names(family, table, GETCHAIN, NAME)
+}
+
+/// Returns the names of the sets of a table in the calling thread's namespace.
+pub(crate) fn set_names(family: Family, table: &str) -> io::Result<Vec<String>> {
+    const GETSET: u16 = 10;
+    const SET_NAME: u16 = 2;
+    names(family, table, GETSET, SET_NAME)
+}
+
+fn names(family: Family, table: &str, kind: u16, name: u16) -> io::Result<Vec<String>> {
+    let mut request = dump_request("list nftables objects", kind, Attributes::default());
+    request.body[0] = family.number();
+    let mut names = Vec::new();
+    Netlink::netfilter()?.query_each(&request, |reply| {
+        let attributes = reply.body.get(4..).unwrap_or_default();
+        if text(attributes, TABLE).as_deref() == Some(table) {
+            names.extend(text(attributes, name));
+        }
+    })?;
+    Ok(names)
+}
+
+fn text(attributes: &[u8], kind: u16) -> Option<String> {
+    let bytes = attribute(attributes, kind)?;
+    Some(String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned())
+}
+
 fn parse(body: &[u8]) -> Option<BaseChain> {
     let (header, attributes) = body.split_first_chunk::<4>()?;
-    let text = |kind| {
-        let bytes = attribute(attributes, kind)?;
-        Some(String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned())
-    };
     let value = |kind| attribute(attributes, kind).and_then(number);
     let hook = attribute(attribute(attributes, HOOK)?, 1).and_then(number)?;
     Some(BaseChain {
@@ -54,8 +80,8 @@ fn parse(body: &[u8]) -> Option<BaseChain> {
             libc::NFPROTO_INET => "inet",
             _ => return None,
         },
-        table: text(TABLE)?,
-        name: text(NAME)?,
+        table: text(attributes, TABLE)?,
+        name: text(attributes, NAME)?,
         is_forward: hook == Hook::Forward.number(),
         drops: value(POLICY) == Some(DROP),
         has_rules: value(USE) > Some(0),

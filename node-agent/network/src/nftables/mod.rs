@@ -4,7 +4,9 @@
 
 mod ageing;
 mod chains;
+mod changes;
 mod denials;
+mod groups;
 mod holding;
 mod translation;
 
@@ -14,12 +16,11 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST};
 
 pub(crate) use ageing::ages;
-pub(crate) use chains::{BaseChain, base_chains};
+pub(crate) use chains::{BaseChain, base_chains, chain_names, set_names};
+pub(crate) use changes::{Changes, commit_all};
 pub(crate) use denials::{ICMP_PROHIBITED, TranslatedDestination, tallies};
 pub(crate) use holding::{replace_owned, try_out};
-pub(crate) use translation::{
-    ASSURED, CONFIRMED, Changes, Counter, Direction, Key, SEEN_REPLY, counters, take_spans,
-};
+pub(crate) use translation::{ASSURED, CONFIRMED, Counter, Direction, Key, SEEN_REPLY, counters, take_spans};
 
 use crate::{
     address::after,
@@ -64,7 +65,7 @@ const SET_OF_RANGES: u32 = 4;
 /// An element that ends a range.
 const RANGE_END: u32 = 1;
 /// Elements in one message: the length of an attribute is 16 bits.
-const ELEMENTS: usize = 800;
+const ELEMENTS: usize = 512;
 
 /// Bases of payload expressions.
 const NETWORK_HEADER: u32 = 1;
@@ -88,7 +89,7 @@ pub(crate) enum Family {
 
 /// Which of the two addresses in the IP header.
 #[derive(Clone, Copy, Debug)]
-enum End {
+pub(crate) enum End {
     From,
     To,
 }
@@ -304,19 +305,10 @@ impl Rule {
         self.address(End::From, range.into())
     }
 
-    fn in_set(self, family: Family, end: End, set: &str) -> Self {
-        let lookup = Attributes::default().text(1, set).number(2, REGISTER);
-        self.load_address(family, end).with("lookup", lookup)
-    }
-
     /// Matches packets to an address of a set of the same table.
     pub fn destination_in(self, family: Family, set: &str) -> Self {
-        self.in_set(family, End::To, set)
-    }
-
-    /// Matches packets from an address of a set of the same table.
-    pub fn source_in(self, family: Family, set: &str) -> Self {
-        self.in_set(family, End::From, set)
+        let lookup = Attributes::default().text(1, set).number(2, REGISTER);
+        self.load_address(family, End::To).with("lookup", lookup)
     }
 
     /// Matches packets whose sender is not reached by the interface they came in on.
@@ -536,18 +528,7 @@ fn remove_requests(name: &str, family: Family) -> [Request; 2] {
 
 /// Atomically replaces the tables of the same names and families in the calling thread's namespace.
 pub(crate) fn replace(tables: &[Table<'_>]) -> Result<(), Refused> {
-    replace_tallying(tables, None)
-}
-
-/// Replaces tables like [`replace`], and gives those of IPv4 a [`Changes::tally_set`] of this name.
-pub(crate) fn replace_tallying(tables: &[Table<'_>], tally: Option<&str>) -> Result<(), Refused> {
-    let requests = |table: &Table<'_>| {
-        let mut changes = Changes::recreate_in(table.family, table.name);
-        if let Some(tally) = tally.filter(|_| table.family == Family::V4) {
-            changes = changes.tally_set(tally);
-        }
-        fill(changes, table)
-    };
+    let requests = |table: &Table<'_>| fill(Changes::recreate_in(table.family, table.name), table);
     transact(tables.iter().flat_map(requests).collect())
 }
 

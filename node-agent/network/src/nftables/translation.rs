@@ -1,26 +1,17 @@
-//! The nftables features for destination NAT: verdict maps, counters, and incremental table changes.
+//! The nftables features for destination NAT: verdict maps and counters.
 
-use std::{
-    collections::HashMap,
-    io,
-    net::{IpAddr, SocketAddrV4},
-    time::Duration,
-};
+use std::{collections::HashMap, io, net::SocketAddrV4, time::Duration};
 
 use netlink_packet_core::NLM_F_CREATE;
 
 use super::{
-    ACCEPT, AT_MOST, Chain, ELEMENTS, EQUAL, End, Family, META_L4PROTO, META_MARK, NETWORK_HEADER, NEWCHAIN,
-    NEWRULE, NEWSET, NEWSETELEM, NEWTABLE, NLM_F_APPEND, NOT_EQUAL, RANGE_END, REGISTER, Rule, SET_OF_RANGES,
-    SUBSYSTEM, Set, TRANSPORT_HEADER, VERDICT_REGISTER, after, dump_request, message, octets,
-    remove_requests, to_chain, transact,
+    AT_MOST, Changes, EQUAL, End, Family, META_L4PROTO, META_MARK, NETWORK_HEADER, NEWRULE, NEWSET,
+    NEWSETELEM, NOT_EQUAL, REGISTER, Rule, SUBSYSTEM, TRANSPORT_HEADER, VERDICT_REGISTER, dump_request,
+    message, to_chain, transact,
 };
-use crate::netlink::{Attributes, Netlink, Refused, Request, attribute, attributes};
+use crate::netlink::{Attributes, Netlink, attribute, attributes};
 
-const DELCHAIN: u16 = 5;
 const GETRULE: u16 = 7;
-const DELRULE: u16 = 8;
-const DELSET: u16 = 11;
 pub(super) const GETSETELEM: u16 = 13;
 const DELSETELEM: u16 = 14;
 
@@ -327,52 +318,7 @@ fn per_second(packets: u32) -> Attributes {
         .number(4, 0)
 }
 
-/// An atomic batch of changes to one table.
-pub(crate) struct Changes<'a> {
-    family: Family,
-    table: &'a str,
-    pub(super) requests: Vec<Request>,
-}
-
-impl<'a> Changes<'a> {
-    /// Starts changes to an existing IPv4 table.
-    pub fn of(table: &'a str) -> Self {
-        Self {
-            family: Family::V4,
-            table,
-            requests: Vec::new(),
-        }
-    }
-
-    /// Starts with an empty IPv4 table, which replaces any of this name.
-    pub fn recreate(table: &'a str) -> Self {
-        Self::recreate_in(Family::V4, table)
-    }
-
-    /// Starts with an empty table of `family`, which replaces any of this name.
-    pub fn recreate_in(family: Family, table: &'a str) -> Self {
-        Self::recreate_with(family, table, Attributes::default())
-    }
-
-    /// Starts like [`Self::recreate_in`], with further table attributes.
-    pub(super) fn recreate_with(family: Family, table: &'a str, attributes: Attributes) -> Self {
-        let mut changes = Self {
-            family,
-            ..Self::of(table)
-        };
-        changes.requests.extend(remove_requests(table, family));
-        changes.ask("create nftables table", "", NEWTABLE, NLM_F_CREATE, attributes)
-    }
-
-    pub(super) fn ask(mut self, what: &str, object: &str, kind: u16, flags: u16, rest: Attributes) -> Self {
-        let mut attributes = Attributes::default().text(1, self.table);
-        attributes.0.extend(rest.0);
-        let what = format!("{what} {} {object}", self.table);
-        self.requests
-            .push(message(what.trim_end(), self.family, kind, flags, attributes));
-        self
-    }
-
+impl Changes<'_> {
     /// Makes a map from keys of the kind of `like` to chains.
     pub fn map(self, name: &str, like: Key) -> Self {
         let (kind, length) = like.kind();
@@ -384,34 +330,6 @@ impl<'a> Changes<'a> {
             .number(6, TYPE_VERDICT)
             .number(10, self.unused_id());
         self.ask("create nftables map", name, NEWSET, NLM_F_CREATE, made)
-    }
-
-    /// Makes a set with its ranges.
-    pub fn set(mut self, set: &Set) -> Self {
-        let made = Attributes::default()
-            .text(2, &set.name)
-            .number(3, SET_OF_RANGES)
-            .number(4, self.family.set_type())
-            .number(5, self.family.address_bytes())
-            .number(10, self.unused_id());
-        self = self.ask("create nftables set", &set.name, NEWSET, NLM_F_CREATE, made);
-        let element = |address: IpAddr, flags: u32| {
-            let key = Attributes::default().bytes(1, &octets(address));
-            Attributes::default().nest(1, key).number(3, flags)
-        };
-        for ranges in set.ranges.chunks(ELEMENTS) {
-            let mut elements = Attributes::default();
-            for (first, last) in ranges {
-                elements = elements.nest(1, element(*first, 0));
-                // The end is the first address beyond; there is none after the very last one.
-                if let Some(beyond) = after(*last) {
-                    elements = elements.nest(1, element(beyond, RANGE_END));
-                }
-            }
-            let list = Attributes::default().text(2, &set.name).nest(3, elements);
-            self = self.ask("fill nftables set", &set.name, NEWSETELEM, NLM_F_CREATE, list);
-        }
-        self
     }
 
     /// Makes a set in which rules count packets of addresses.
@@ -442,72 +360,6 @@ impl<'a> Changes<'a> {
             })
     }
 
-    /// Removes a set that no rule refers to any more.
-    pub fn remove_set(self, name: &str) -> Self {
-        self.ask(
-            "remove nftables set",
-            name,
-            DELSET,
-            0,
-            Attributes::default().text(2, name),
-        )
-    }
-
-    /// Returns a set ID, which must be unique within the batch.
-    pub(super) fn unused_id(&self) -> u32 {
-        u32::try_from(self.requests.len()).unwrap_or(u32::MAX)
-    }
-
-    /// Makes a chain with its rules.
-    pub fn chain(self, chain: &Chain) -> Self {
-        let mut made = Attributes::default().text(3, &chain.name);
-        if let Some(hook) = chain.hook {
-            let place = Attributes::default()
-                .number(1, hook.number())
-                .bytes(2, &hook.priority().to_be_bytes());
-            made = made.nest(4, place).number(5, ACCEPT).text(7, hook.kind());
-        }
-        self.ask("create nftables chain", &chain.name, NEWCHAIN, NLM_F_CREATE, made)
-            .rules(&chain.name, &chain.rules)
-    }
-
-    /// Adds rules to a chain.
-    pub fn rules(mut self, chain: &str, rules: &[Rule]) -> Self {
-        for rule in rules {
-            let added = Attributes::default().text(2, chain).nest(4, rule.attributes());
-            self = self.ask(
-                "add a rule to nftables chain",
-                chain,
-                NEWRULE,
-                NLM_F_CREATE | NLM_F_APPEND,
-                added,
-            );
-        }
-        self
-    }
-
-    /// Takes all rules out of a chain.
-    pub fn flush(self, chain: &str) -> Self {
-        self.ask(
-            "empty nftables chain",
-            chain,
-            DELRULE,
-            0,
-            Attributes::default().text(2, chain),
-        )
-    }
-
-    /// Removes a chain that nothing refers to any more, with its rules.
-    pub fn remove_chain(self, chain: &str) -> Self {
-        self.ask(
-            "remove nftables chain",
-            chain,
-            DELCHAIN,
-            0,
-            Attributes::default().text(3, chain),
-        )
-    }
-
     pub(super) fn element(self, what: &str, kind: u16, map: &str, key: Key, value: Attributes) -> Self {
         let key = Attributes::default().bytes(1, &key.bytes());
         let mut element = Attributes::default().nest(1, key);
@@ -533,16 +385,6 @@ impl<'a> Changes<'a> {
             key,
             Attributes::default(),
         )
-    }
-
-    /// Returns about how many bytes the changes take in their message to the kernel.
-    pub fn size(&self) -> usize {
-        self.requests.iter().map(|request| request.body.len()).sum()
-    }
-
-    /// Applies the changes in the calling thread's namespace.
-    pub fn commit(self) -> Result<(), Refused> {
-        transact(self.requests)
     }
 }
 

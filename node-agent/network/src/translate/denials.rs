@@ -1,7 +1,7 @@
 //! Collects the translated connections that policies have denied.
 //!
 //! The policy table counts them, so that nothing is added to the path of an allowed packet. Each change of
-//! the policies replaces that table, and so its counters are read before.
+//! the policies resets those counters, and so they are read before.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -25,8 +25,8 @@ struct DenialCounts {
 }
 
 impl Denials {
-    /// Reads the counters in the calling thread's namespace, the node's. A failed reading loses nothing while
-    /// the table stays.
+    /// Reads the counters in the calling thread's namespace, the node's. A failed reading loses nothing until
+    /// they are reset.
     pub fn collect(&self) {
         if self.0.lock().read.is_none() {
             return;
@@ -49,7 +49,7 @@ impl Denials {
         counts.read = Some(counted);
     }
 
-    /// Records that the policy table has been replaced, by one that counts or not.
+    /// Records that the counters have been reset, and whether the table still counts.
     pub fn start_over(&self, is_counting: bool) {
         self.0.lock().read = is_counting.then(HashMap::new);
     }

@@ -13,6 +13,7 @@ mod pods;
 mod services;
 mod sleep;
 mod translated;
+mod wide_rules;
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -57,6 +58,7 @@ macro_rules! tests {
 
 fn main() -> ExitCode {
     harness::run(tests! {
+        wide_rules: wide_rules_are_staged_once_and_outlast_the_changes_of_others;
         pods:
             segments_are_large_while_all_they_reach_is_this_node,
             packets_fit_the_way_to_where_another_node_was_heard_of,

@@ -6,6 +6,7 @@ mod agreement_tests;
 mod cache;
 #[cfg(test)]
 mod dns_tests;
+mod evaluator;
 #[cfg(test)]
 mod growth;
 mod proxy;
@@ -42,7 +43,7 @@ use skiff_node_client::{
     readiness::{Obstacle, Readiness},
     retry,
 };
-use skiff_pod_network::{PodAddress, policy::Rules};
+use skiff_pod_network::PodAddress;
 use skiff_pod_spec::pod::{namespace, uid};
 use skiff_support::chain;
 use skiff_tasks::offload::in_place;
@@ -55,10 +56,10 @@ use tracing::warn;
 pub(crate) use self::select::block;
 use self::{
     cache::WatchCache,
+    evaluator::{Evaluator, Stage, Update},
     resolver::Resolver,
     scope::{PeerNeeds, Scope},
     select::{PodFacts, RuleInputs},
-    shares::Shares,
 };
 use crate::{
     context::Context,
@@ -133,9 +134,10 @@ impl Watches {
         select_all(all).await.0
     }
 
-    /// Starts and ends watches as the pods of this node need, and returns their rules; `None` until new
-    /// watches have listed, because rules from a part of the peers would deny the rest.
-    fn rules(&mut self, own: &[PodFacts]) -> Option<Shares> {
+    /// Starts and ends watches as the pods of this node need, and calls `evaluate` with the inputs of their
+    /// rules. Returns `None` until new watches have listed, because rules from a part of the peers would deny
+    /// the rest.
+    fn rules<T>(&mut self, own: &[PodFacts], evaluate: impl FnOnce(&RuleInputs<'_>) -> T) -> Option<T> {
         if self.unsettled >= MAX_UNSETTLED_UPDATES {
             self.unsettled = 0;
             self.wide_until = Instant::now() + WIDE_PERIOD;
@@ -201,7 +203,7 @@ impl Watches {
             resolver: &self.resolver,
             classes: self.classes.as_ref().map_or(&no_classes, |cache| &cache.objects),
         };
-        Some(inputs.rules())
+        Some(evaluate(&inputs))
     }
 }
 
@@ -278,6 +280,22 @@ pub(crate) fn start(
                 .collect()
         }
     };
+    let stage: Stage = {
+        let context = Arc::clone(&context);
+        Arc::new(move |rules| {
+            let context = Arc::clone(&context);
+            // The next update repeats a failed attempt, and reports its error.
+            async move {
+                context
+                    .network()
+                    .await
+                    .stage_rules(rules)
+                    .await
+                    .unwrap_or_default()
+            }
+            .boxed()
+        })
+    };
     let set = async move |Update { rules, closed }| {
         let network = context.network().await;
         network.set_rules(rules).await.map_err(Arc::new)?;
@@ -290,45 +308,16 @@ pub(crate) fn start(
         context.problems.set::<Pod>("policies", Finder::Node, problems);
         Ok(())
     };
-    let task = follow(watches, own, set, pod_events, lacks_policies, Some(first_list));
+    let task = follow(
+        watches,
+        own,
+        stage,
+        set,
+        pod_events,
+        lacks_policies,
+        Some(first_list),
+    );
     tasks.spawn_essential("network policies", task);
-}
-
-/// The rules for the kernel, and the namespaces that are closed in them.
-#[derive(Clone, PartialEq)]
-struct Update {
-    rules: Rules,
-    closed: Vec<String>,
-}
-
-/// Calls `set` with the rules, unless they are `in_force`. While they are too large for the kernel, closes
-/// the namespace that has the most. Returns the last update and its outcome.
-async fn apply(
-    mut shares: Shares,
-    in_force: Option<&Update>,
-    set: &impl AsyncFn(Update) -> ApplyResult,
-) -> (Update, ApplyResult) {
-    loop {
-        let update = Update {
-            rules: shares.all(),
-            closed: shares.closed(),
-        };
-        if in_force == Some(&update) {
-            return (update, Ok(()));
-        }
-        let outcome = set(update.clone()).await;
-        let is_too_large = outcome
-            .as_ref()
-            .is_err_and(|error| error.source.raw_os_error() == Some(libc::EMSGSIZE));
-        let has_closed = if is_too_large {
-            shares.close_largest()
-        } else {
-            false
-        };
-        if !has_closed {
-            return (update, outcome);
-        }
-    }
 }
 
 /// Calls `set` with the rules for the local pods that `own` returns. Local pods never come from the API,
@@ -336,11 +325,13 @@ async fn apply(
 async fn follow(
     mut watches: Watches,
     own: impl AsyncFn() -> Vec<PodFacts>,
+    stage: Stage,
     set: impl AsyncFn(Update) -> ApplyResult,
     mut pod_events: mpsc::UnboundedReceiver<PodEvent>,
     lacks_policies: Arc<AtomicBool>,
     mut first_list: Option<Obstacle>,
 ) {
+    let mut evaluator = Evaluator::new(stage);
     let mut due = None;
     let mut quiet_from = Instant::now();
     let mut waiting = Vec::new();
@@ -358,27 +349,35 @@ async fn follow(
             changed = watches.next() => changed,
             Some(event) = pod_events.recv() => match event {
                 PodEvent::Attached(address, answer) => {
-                    waiting.push((address, answer));
+                    waiting.push((address, evaluator.note_change(), answer));
                     due = Some(Instant::now());
                     false
                 }
                 PodEvent::Relabelled => true,
             },
+            () = evaluator.finished() => {
+                due = Some(Instant::now());
+                false
+            }
             () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if has_policies && due.is_some() => {
                 let own = own().await;
                 // Each watch that finishes its list is a change, and so is the deletion of the policy that
                 // needs one.
-                let Some(shares) = in_place(|| watches.rules(&own)) else {
+                let Some(update) = in_place(|| watches.rules(&own, |inputs| evaluator.update(inputs))) else {
                     due = None;
                     continue;
                 };
-                let (update, outcome) = apply(shares, in_force.as_ref(), &set).await;
+                let outcome = if in_force.as_ref() == Some(&update) { Ok(()) } else { set(update.clone()).await };
                 due = None;
                 if let Err(error) = &outcome {
                     warn!(error = chain(error), "failed to apply NetworkPolicies");
                     due = Some(Instant::now() + RETRY_DELAY);
                 }
-                for (address, answer) in waiting.drain(..) {
+                let is_evaluated = |(address, version, _): &mut (PodAddress, u64, _)| {
+                    let mut pods = own.iter().filter(|pod| pod.addresses.contains(&address.v4.into()));
+                    pods.all(|pod| evaluator.has_evaluated(&pod.namespace, *version))
+                };
+                for (address, _, answer) in waiting.extract_if(.., is_evaluated) {
                     let has_rules = update.rules.contains_key(&address.v4.into());
                     let _ = answer.send(if has_rules { outcome.clone() } else { Ok(()) });
                 }
@@ -388,6 +387,7 @@ async fn follow(
             }
         };
         if changed {
+            evaluator.note_change();
             due.get_or_insert(quiet_from);
         }
     }

@@ -9,6 +9,7 @@ use skiff_protocol::names::cluster_dns::{LABEL, NAMESPACE, PORT, PORTS};
 use super::select::PodFacts;
 
 /// This node's cluster DNS.
+#[derive(Clone)]
 pub(super) struct Resolver {
     /// Its facts as a pod, with the address of its Service.
     pub pod: PodFacts,

@@ -115,6 +115,11 @@ pub(super) struct RuleInputs<'w> {
 impl RuleInputs<'_> {
     /// Returns the rules of this node's pods.
     pub fn rules(&self) -> Shares {
+        self.rules_within(Budget::new)
+    }
+
+    /// Returns the rules of this node's pods. `budget` takes the arguments of [`Budget::new`].
+    pub fn rules_within(&self, budget: fn(usize, usize) -> Budget) -> Shares {
         let resolver = &self.resolver.pod;
         let proxy = proxy::pods(self.classes, self.namespaces);
         let local = || self.own.iter().chain([resolver]);
@@ -134,9 +139,12 @@ impl RuleInputs<'_> {
                 pods: &pods,
                 resolver: self.resolver,
                 proxy: &proxy,
-                budget: Budget::new(own.len(), known),
+                budget: budget(own.len(), known),
             };
-            Some(evaluation.share(own, policies.get(namespace)?))
+            Some((
+                namespace.to_owned(),
+                evaluation.share(own, policies.get(namespace)?),
+            ))
         });
         Shares {
             namespaces: shares.collect(),
@@ -186,7 +194,8 @@ impl<'w> Evaluation<'w> {
         let outcome = match self.isolate(own, policies, &mut rules) {
             Ok(selections) => selections
                 .iter()
-                .try_for_each(|selection| self.allow(own, selection, &mut rules)),
+                .try_for_each(|selection| self.allow(own, selection, &mut rules))
+                .and_then(|()| self.budget.check_kernel_rules(&rules)),
             // Any pod may be selected by the policies that were not looked at.
             Err(over) => {
                 rules.fill(PodRules {
@@ -200,7 +209,7 @@ impl<'w> Evaluation<'w> {
         let pods = addresses
             .zip(rules)
             .filter(|(_, rules)| *rules != PodRules::default());
-        Share::new(self.namespace, pods.collect(), outcome)
+        Share::new(pods.collect(), outcome)
     }
 
     /// Restricts the directions of the pods that each policy selects.

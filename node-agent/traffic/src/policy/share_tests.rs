@@ -1,24 +1,24 @@
 //! Tests that no policies of one namespace change or hold up the rules of another.
 
-use std::{collections::BTreeMap, convert::Infallible, io, sync::Arc};
+use std::{collections::BTreeMap, convert::Infallible, net::IpAddr, sync::Arc};
 
+use futures::FutureExt as _;
 use http::{Request, Response};
 use k8s_openapi::api::{core::v1::Namespace, networking::v1::NetworkPolicy};
 use kube::{Client, client::Body};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};
-use skiff_pod_network::policy::{Allow, Rules};
+use skiff_pod_network::policy::{Allow, Rules, Staged};
+use tokio::sync::Semaphore;
 
 use super::{
-    MAX_UNSETTLED_UPDATES, Update, Watches, apply,
+    MAX_UNSETTLED_UPDATES, Watches,
+    evaluator::Evaluator,
     scope::Scope,
     select::{PodFacts, RuleInputs},
     shares::Shares,
     tests::{pod, resolver},
 };
-
-/// The packet rules that the simulated kernel takes.
-const KERNEL_RULES: usize = 1500;
 
 fn policy(namespace: &str, number: usize, ingress: Value, egress: Value) -> (String, NetworkPolicy) {
     let object = json!({"metadata": {"name": number.to_string(), "namespace": namespace},
@@ -36,19 +36,27 @@ fn pods(namespace: &str, subnet: u8, count: usize) -> Vec<PodFacts> {
 }
 
 fn shares(policies: &BTreeMap<String, NetworkPolicy>, own: &[PodFacts], others: &[PodFacts]) -> Shares {
+    with_inputs(policies, own, others, |inputs| inputs.rules())
+}
+
+fn with_inputs<T>(
+    policies: &BTreeMap<String, NetworkPolicy>,
+    own: &[PodFacts],
+    others: &[PodFacts],
+    evaluate: impl FnOnce(&RuleInputs<'_>) -> T,
+) -> T {
     let namespaces = ["red", "blue"]
         .map(|name| (name.to_owned(), Namespace::default()))
         .into();
     let others = Vec::from_iter(others);
-    RuleInputs {
+    evaluate(&RuleInputs {
         policies,
         own,
         others: &others,
         namespaces: &namespaces,
         resolver: &resolver(),
         classes: &BTreeMap::new(),
-    }
-    .rules()
+    })
 }
 
 fn allows(rules: &Rules) -> impl Iterator<Item = &Allow> {
@@ -76,25 +84,8 @@ fn large_rules(random: &mut StdRng, peers_field: &str) -> Value {
     ])
 }
 
-#[tokio::test]
-async fn no_policies_of_one_namespace_change_the_rules_of_another_or_take_unbounded_memory() {
-    let kernel = async |Update { rules, .. }| {
-        let lists = rules
-            .values()
-            .flat_map(|pod| [&pod.ingress, &pod.egress])
-            .flatten();
-        let distinct = std::collections::BTreeSet::from_iter(lists).into_iter().flatten();
-        if distinct
-            .map(|allow| allow.ports.as_ref().map_or(1, Vec::len))
-            .sum::<usize>()
-            <= KERNEL_RULES
-        {
-            return Ok(());
-        }
-        let operation = String::new();
-        let source = io::Error::from_raw_os_error(libc::EMSGSIZE);
-        Err(Arc::new(skiff_pod_network::Error { operation, source }))
-    };
+#[test]
+fn no_policies_of_one_namespace_change_the_rules_of_another_or_take_unbounded_memory() {
     let mut closed = 0;
     for seed in 0..24 {
         let mut random = StdRng::seed_from_u64(seed);
@@ -115,8 +106,7 @@ async fn no_policies_of_one_namespace_change_the_rules_of_another_or_take_unboun
             .sum();
         assert!(ranges < 300_000, "seed {seed}: {ranges}");
 
-        let (Update { mut rules, .. }, outcome) = apply(shares, None, &kernel).await;
-        assert!(outcome.is_ok(), "seed {seed}");
+        let mut rules = shares.all();
         for (address, expected) in alone {
             assert_eq!(rules.remove(&address), Some(expected), "seed {seed}");
         }
@@ -130,6 +120,65 @@ async fn no_policies_of_one_namespace_change_the_rules_of_another_or_take_unboun
         (4..20).contains(&closed),
         "{closed} of the cases are beyond the share"
     );
+}
+
+#[tokio::test]
+async fn a_slow_namespace_keeps_its_rules_until_the_new_ones_are_staged_and_delays_no_other() {
+    let kernel = Arc::new(Semaphore::new(0));
+    let mut evaluator = Evaluator::new(Arc::new({
+        let kernel = Arc::clone(&kernel);
+        move |_| {
+            let finished = Arc::clone(&kernel).acquire_owned();
+            finished
+                .map(|permit| permit.unwrap().forget())
+                .map(|()| Staged::default())
+                .boxed()
+        }
+    }));
+    let admitting = |namespace, count| {
+        let ports = Vec::from_iter((1..=count).map(|port| json!({"port": port})));
+        policy(namespace, 0, json!([{"ports": ports}]), json!([]))
+    };
+    // Applies policies with these numbers of ports, and returns the number that each pod has then.
+    let update = |evaluator: &mut Evaluator, own: &[PodFacts], red: usize, blue: usize| {
+        let policies = [admitting("red", red), admitting("blue", blue)].into();
+        let rules = with_inputs(&policies, own, &[], |inputs| evaluator.update(inputs)).rules;
+        let ports = |address: &IpAddr| Some(rules.get(address)?.ingress.as_ref()?[0].ports.as_ref()?.len());
+        Vec::from_iter(own.iter().map(|pod| ports(&pod.addresses[0]).unwrap_or(0)))
+    };
+    let mut own = [pods("blue", 1, 1), pods("red", 2, 2)].concat();
+    assert_eq!(
+        update(&mut evaluator, &own, 1000, 1),
+        [1, 1000, 1000],
+        "at the start"
+    );
+
+    let version = evaluator.note_change();
+    assert_eq!(update(&mut evaluator, &own, 2000, 2), [2, 1000, 1000]);
+    assert!(evaluator.has_evaluated("blue", version) && !evaluator.has_evaluated("red", version));
+    own[2].namespace = "blue".into();
+    let next = evaluator.note_change();
+    assert_eq!(
+        update(&mut evaluator, &own, 3000, 3),
+        [3, 1000, 3],
+        "a reused address"
+    );
+    kernel.add_permits(1);
+    evaluator.finished().await;
+    assert_eq!(update(&mut evaluator, &own, 3000, 3), [3, 2000, 3]);
+    assert!(evaluator.has_evaluated("red", version) && !evaluator.has_evaluated("red", next));
+
+    // The task for 3,000 ports ends after two later changes.
+    evaluator.note_change();
+    assert_eq!(update(&mut evaluator, &own, 4, 3), [3, 4, 3]);
+    evaluator.note_change();
+    for expected in [4, 4, 5000] {
+        assert_eq!(update(&mut evaluator, &own, 5000, 3), [3, expected, 3]);
+        kernel.add_permits(1);
+        if expected == 4 {
+            evaluator.finished().await;
+        }
+    }
 }
 
 #[test]
@@ -178,7 +227,7 @@ async fn peers_that_change_faster_than_they_are_listed_stop_restarting_the_watch
                 .iter_mut()
                 .for_each(|cache| cache.is_listed = true);
         }
-        let has_rules = watches.rules(&own).is_some();
+        let has_rules = watches.rules(&own, |_| ()).is_some();
         assert_eq!(has_rules, number >= MAX_UNSETTLED_UPDATES + 2, "update {number}");
     }
     assert_eq!(Vec::from_iter(watches.pods.keys()), [&Scope::default()]);

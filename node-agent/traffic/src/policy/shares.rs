@@ -1,10 +1,9 @@
-//! Bounds what the policies of one namespace cost a node, which computes and installs the rules of all
-//! namespaces together.
+//! Bounds what the policies of one namespace cost a node.
 //!
 //! A namespace beyond its share is *closed*: its policies still isolate pods, but allow nothing.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     net::IpAddr,
 };
 
@@ -21,11 +20,8 @@ const STEPS_PER_OBJECT: usize = 500;
 const BASE_ITEMS: usize = 250_000;
 /// The additional items for each pair of a local pod and a known pod or namespace.
 const ITEMS_PER_PAIR: usize = 4;
-/// The limit on the packet rules of one namespace. The kernel's time to install them grows with the square of
-/// their number.
+/// The limit on the packet rules of one namespace. The kernel checks all rules of a table in every transaction.
 const MAX_KERNEL_RULES: usize = 10_000;
-/// The number of address ranges that take as much of a netlink message as one packet rule.
-const RANGES_PER_KERNEL_RULE: usize = 5;
 
 /// The policies of a namespace need more than its share.
 pub(super) struct OverBudget;
@@ -34,9 +30,17 @@ pub(super) struct OverBudget;
 pub(super) struct Budget {
     steps: usize,
     items: usize,
+    kernel_rules: usize,
 }
 
 impl Budget {
+    /// The budget of an evaluation that other namespaces wait for.
+    pub const QUICK: Self = Self {
+        steps: 100_000,
+        items: 5_000,
+        kernel_rules: 250,
+    };
+
     /// The steps for collecting and sorting the addresses of one pod.
     pub const STEPS_PER_PEER: usize = 4;
 
@@ -45,6 +49,7 @@ impl Budget {
         Self {
             steps: BASE_STEPS + STEPS_PER_OBJECT * known,
             items: BASE_ITEMS + ITEMS_PER_PAIR * own * known,
+            kernel_rules: MAX_KERNEL_RULES,
         }
     }
 
@@ -67,6 +72,16 @@ impl Budget {
                 .map(|allow| kernel_rules(allow) + ranges(allow))
                 .sum(),
         )
+    }
+
+    /// Fails if the pods have too many packet rules. Pods with equal rules share them in the kernel.
+    pub fn check_kernel_rules(&self, pods: &[PodRules]) -> Result<(), OverBudget> {
+        let lists = pods.iter().flat_map(|rules| [&rules.ingress, &rules.egress]);
+        let distinct = BTreeSet::from_iter(lists.flatten());
+        if distinct.into_iter().flatten().map(kernel_rules).sum::<usize>() > self.kernel_rules {
+            return Err(OverBudget);
+        }
+        Ok(())
     }
 
     /// Charges for a selector, and returns whether it matches. An absent one matches everything.
@@ -95,52 +110,40 @@ fn ranges(allow: &Allow) -> usize {
 }
 
 /// The rules of one namespace's pods on this node.
+#[derive(Default)]
 pub(super) struct Share {
-    namespace: String,
     /// The pods that have rules, each with its addresses.
     pods: Vec<(Vec<IpAddr>, PodRules)>,
-    /// The size of the rules in the kernel, in address ranges.
-    weight: usize,
     is_closed: bool,
 }
 
 impl Share {
-    /// Takes the rules of an evaluation, and closes them if the evaluation has failed or they are too many.
-    pub fn new(namespace: &str, pods: Vec<(Vec<IpAddr>, PodRules)>, outcome: Result<(), OverBudget>) -> Self {
-        // Pods with equal rules share them in the kernel.
-        let lists = pods.iter().flat_map(|(_, rules)| [&rules.ingress, &rules.egress]);
-        let distinct = BTreeSet::from_iter(lists.flatten());
-        let sum = |size: fn(&Allow) -> usize| distinct.iter().copied().flatten().map(size).sum::<usize>();
-        let rules = sum(kernel_rules);
-        let weight = rules * RANGES_PER_KERNEL_RULE + sum(ranges);
-        let mut share = Self {
-            namespace: namespace.to_owned(),
-            pods,
-            weight,
-            is_closed: false,
-        };
-        if outcome.is_err() || rules > MAX_KERNEL_RULES {
-            share.close();
+    /// Takes the rules of an evaluation, and closes them if the evaluation has failed.
+    pub fn new(mut pods: Vec<(Vec<IpAddr>, PodRules)>, outcome: Result<(), OverBudget>) -> Self {
+        let is_closed = outcome.is_err();
+        if is_closed {
+            let lists = pods
+                .iter_mut()
+                .flat_map(|(_, rules)| [&mut rules.ingress, &mut rules.egress]);
+            for allowed in lists.flatten() {
+                *allowed = Vec::new();
+            }
         }
-        share
+        Self { pods, is_closed }
     }
 
-    fn close(&mut self) {
-        let lists = self
-            .pods
-            .iter_mut()
-            .flat_map(|(_, rules)| [&mut rules.ingress, &mut rules.egress]);
-        for allowed in lists.flatten() {
-            *allowed = Vec::new();
-        }
-        self.weight = 0;
-        self.is_closed = true;
+    /// Drops the rules of all but these addresses.
+    pub fn retain(&mut self, own: &HashSet<IpAddr>) {
+        self.pods.retain_mut(|(addresses, _)| {
+            addresses.retain(|address| own.contains(address));
+            !addresses.is_empty()
+        });
     }
 }
 
 /// The rules of all namespaces that have policies and pods on this node.
 pub(super) struct Shares {
-    pub namespaces: Vec<Share>,
+    pub namespaces: BTreeMap<String, Share>,
     /// The address of cluster DNS.
     pub resolver: IpAddr,
 }
@@ -148,7 +151,7 @@ pub(super) struct Shares {
 impl Shares {
     /// Returns the rules by address.
     pub fn all(&self) -> Rules {
-        let pods = self.namespaces.iter().flat_map(|share| &share.pods);
+        let pods = self.namespaces.values().flat_map(|share| &share.pods);
         let mut all: Rules = pods
             .flat_map(|(addresses, rules)| addresses.iter().map(|address| (*address, rules.clone())))
             .collect();
@@ -164,17 +167,7 @@ impl Shares {
 
     /// Returns the names of the closed namespaces.
     pub fn closed(&self) -> Vec<String> {
-        let closed = self.namespaces.iter().filter(|share| share.is_closed);
-        closed.map(|share| share.namespace.clone()).collect()
-    }
-
-    /// Closes the namespace whose rules take the most room in the kernel. Returns false if none takes any.
-    pub fn close_largest(&mut self) -> bool {
-        let open = self.namespaces.iter_mut().filter(|share| share.weight > 0);
-        let Some(largest) = open.max_by_key(|share| share.weight) else {
-            return false;
-        };
-        largest.close();
-        true
+        let closed = self.namespaces.iter().filter(|(_, share)| share.is_closed);
+        closed.map(|(name, _)| name.clone()).collect()
     }
 }

@@ -294,8 +294,9 @@ async fn start_two(kernel: Result<(), String>) -> ([Result<(), String>; 2], Vec<
         answered
     });
     let [first, second] = answers;
+    let stage: super::Stage = std::sync::Arc::new(|_| unreachable!("no namespace is slow"));
     let answers = tokio::select! {
-        () = follow(super::Watches::new(api, "n", resolver(), Default::default()), own, set, pod_events, Default::default(), None) => panic!("it ends"),
+        () = follow(super::Watches::new(api, "n", resolver(), Default::default()), own, stage, set, pod_events, Default::default(), None) => panic!("it ends"),
         answers = async { [first.await.unwrap(), second.await.unwrap()] } => answers,
     };
     taken.close();

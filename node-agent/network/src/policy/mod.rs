@@ -1,6 +1,9 @@
 //! Network policy for this node's pods, as plain addresses and ports. The kernel enforces it for routed
 //! packets, and relays query it for their connections. Policy selectors are resolved elsewhere.
 
+mod install;
+mod table;
+
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
@@ -12,20 +15,15 @@ use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use skiff_netns_proxy::{Protocol, source::STRANGERS};
 
-use crate::{
-    Config,
-    address::{after, before},
-    link::LOOPBACK,
-    nftables::{self, Chain, Family, Hook, Rule, Set, Table},
+pub use self::install::Staged;
+pub(crate) use self::{
+    install::Tables,
+    table::{DENIALS, TABLE},
 };
-
-/// Name of the nftables table in the node namespace.
-pub(crate) const TABLE: &str = "skiff-policy";
-/// The table's set that counts the denied connections which the kernel has translated.
-pub(crate) const DENIALS: &str = "denials";
-/// The chain that leads to the rules of each pod, and the one for denied packets.
-const PODS: &str = "pods";
-const DENY: &str = "deny";
+use crate::{
+    address::{after, before},
+    nftables::Family,
+};
 
 /// Addresses from the first to the last, both included, of one family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -128,7 +126,7 @@ impl Flow {
 }
 
 /// The direction of traffic, seen from the pod whose rules apply.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Direction {
     Ingress,
     Egress,
@@ -217,161 +215,6 @@ pub fn without(whole: IpNet, parts: &[IpNet]) -> Vec<AddressRange> {
     left
 }
 
-/// The optional parts of the tables.
-#[derive(Clone, Copy)]
-struct Extras<'a> {
-    /// The families in which a denied client gets an error.
-    rejecting: &'a [Family],
-    /// Whether the set [`DENIALS`] counts denied connections to Services.
-    counts: bool,
-}
-
-/// Replaces the rules in the calling thread's namespace, with a table for each family. Without rules there is
-/// no table, and no connection tracking for it. Returns whether the set [`DENIALS`] exists, which `counts`
-/// asks for.
-pub(crate) fn apply(rules: &Rules, config: &Config, counts: bool) -> Result<bool, crate::netlink::Refused> {
-    let families = config.families();
-    let (with, without): (Vec<Family>, Vec<Family>) = families
-        .iter()
-        .partition(|family| rules.keys().any(|address| Family::of(*address) == **family));
-    for family in without {
-        nftables::remove(TABLE, family)?;
-    }
-    let replace = |rejecting: &[Family], counts: bool| {
-        let extras = Extras { rejecting, counts };
-        let tables = with.iter().map(|family| table(rules, config, *family, extras));
-        nftables::replace_tallying(&tables.collect::<Vec<_>>(), counts.then_some(DENIALS))
-            .map(|()| counts && with.contains(&Family::V4))
-    };
-    // Each family's `reject` expression is a kernel module that may be missing. The rules must be enforced
-    // without it too.
-    replace(families, counts)
-        .or_else(|_| replace(&[Family::V4], counts))
-        .or_else(|_| replace(&[], false))
-}
-
-/// Builds the policy table of a family.
-fn table(rules: &Rules, config: &Config, family: Family, extras: Extras<'_>) -> Table<'static> {
-    let chain = |name: String, rules| Chain {
-        name,
-        hook: None,
-        rules,
-    };
-    let mut chains = vec![chain(DENY.into(), denying(config, family, extras))];
-    let mut sets = Vec::new();
-    // Pods with equal rules share a chain. Most pods have the same rules as others, and a starting pod waits
-    // for the whole table.
-    let mut shared: BTreeMap<(Direction, &[Allow]), String> = BTreeMap::new();
-    let mut pods = Vec::new();
-    let mut input = Vec::new();
-    for (address, pod) in rules {
-        if Family::of(*address) != family {
-            continue;
-        }
-        let own = IpNet::from(*address);
-        if config.service_cidr.contains(*address) {
-            // Queries are delivered here instead of forwarded. The node's own queries, and released SYNs,
-            // come by loopback.
-            let query = Rule::new().to(own).not_in_by(LOOPBACK);
-            input.extend([query.clone().answers().accept(), query.goto(PODS)]);
-        }
-        for (direction, allowed) in [
-            (Direction::Egress, &pod.egress),
-            (Direction::Ingress, &pod.ingress),
-        ] {
-            let Some(allowed) = allowed else { continue };
-            let (prefix, own_packets) = match direction {
-                Direction::Egress => ("out", Rule::new().from(own)),
-                Direction::Ingress => ("in", Rule::new().to(own)),
-            };
-            if let Some(name) = shared.get(&(direction, allowed)) {
-                pods.push(own_packets.jump(name));
-                continue;
-            }
-            let name = chain_name(prefix, *address);
-            pods.push(own_packets.jump(&name));
-            shared.insert((direction, allowed), name.clone());
-            let rules = allowed
-                .iter()
-                .flat_map(|allow| allowing(allow, family, direction, &mut sets))
-                .chain([Rule::new().goto(DENY)])
-                .collect();
-            chains.push(chain(name, rules));
-        }
-    }
-    // These chains come last, since they refer to the others. Answers belong to connections that were
-    // allowed.
-    chains.push(chain(PODS.into(), pods));
-    let forward = vec![Rule::new().answers().accept(), Rule::new().goto(PODS)];
-    chains.push(Chain::at(Hook::Forward, "forward", forward));
-    if !input.is_empty() {
-        chains.push(Chain::at(Hook::EarlyInput, "input", input));
-    }
-    Table {
-        name: TABLE,
-        family,
-        sets,
-        chains,
-    }
-}
-
-/// Returns the rules for a packet that no policy allows.
-fn denying(config: &Config, family: Family, extras: Extras<'_>) -> Vec<Rule> {
-    let mut rules = Vec::new();
-    if extras.counts && family == Family::V4 {
-        rules.push(Rule::new().tally_translated(DENIALS));
-    }
-    if extras.rejecting.contains(&family) {
-        // Only SYNs are reset: a stray packet of an allowed connection gets here too, if connection tracking
-        // finds it invalid.
-        rules.push(Rule::new().opens_connection().reset());
-        // Only another node needs an error to count a denied datagram.
-        let local = config
-            .pod_cidr
-            .all()
-            .filter(|range| Family::of(range.addr()) == family);
-        rules.extend(local.map(|range| Rule::new().from(range).drop()));
-        rules.push(Rule::new().protocol(libc::IPPROTO_UDP as u8).prohibit(family));
-    }
-    rules.push(Rule::new().drop());
-    rules
-}
-
-/// Returns the rules that accept the traffic of `allow`; the addresses go into their own set.
-fn allowing(allow: &Allow, family: Family, direction: Direction, sets: &mut Vec<Set>) -> Vec<Rule> {
-    let mut rule = Rule::new();
-    if let Some(others) = &allow.others {
-        let name = format!("s{}", sets.len());
-        rule = match direction {
-            Direction::Egress => rule.destination_in(family, &name),
-            Direction::Ingress => rule.source_in(family, &name),
-        };
-        let ranges = others
-            .iter()
-            .filter(|range| Family::of(range.first) == family)
-            .map(|range| (range.first, range.last))
-            .collect();
-        sets.push(Set { name, ranges });
-    }
-    match &allow.ports {
-        None => vec![rule.back()],
-        Some(ports) => ports
-            .iter()
-            .map(|ports| {
-                rule.clone()
-                    .protocol(ports.protocol)
-                    .port_between(ports.first, ports.last)
-                    .back()
-            })
-            .collect(),
-    }
-}
-
-/// Named after the first pod that has it. A colon can't be in the name of a chain that people want to list.
-fn chain_name(direction: &str, address: IpAddr) -> String {
-    format!("{direction}-{}", address.to_string().replace(':', "_"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -445,48 +288,6 @@ mod tests {
                 range([255; 4], [255; 4])
             ]
         );
-    }
-
-    #[test]
-    fn pods_with_the_same_rules_share_a_chain() {
-        let open_to = |port| PodRules {
-            ingress: Some(vec![Allow {
-                others: None,
-                ports: Some(vec![PortRange {
-                    protocol: 6,
-                    first: port,
-                    last: port,
-                }]),
-            }]),
-            egress: None,
-        };
-        let pod = |last| IpAddr::from([10, 0, 0, last]);
-        let rules = [
-            (pod(2), open_to(80)),
-            (pod(3), open_to(81)),
-            (pod(4), open_to(80)),
-        ];
-        let table = table_of(&rules.into());
-        let names: Vec<&str> = table.chains.iter().map(|chain| chain.name.as_str()).collect();
-        assert_eq!(names, ["deny", "in-10.0.0.2", "in-10.0.0.3", "pods", "forward"]);
-        assert_eq!(table.chains[3].rules.len(), 3, "each pod's way to its chain");
-    }
-
-    fn table_of(rules: &Rules) -> Table<'static> {
-        let config = Config {
-            dir: "".into(),
-            cluster_cidr: "10.0.0.0/16".parse().unwrap(),
-            pod_cidr: "10.0.0.0/24".parse().unwrap(),
-            service_cidr: "10.1.0.0/16".parse().unwrap(),
-            rootless: true,
-            egress: None,
-            machine: crate::MachineAccess::default(),
-        };
-        let extras = Extras {
-            rejecting: &[],
-            counts: false,
-        };
-        table(rules, &config, Family::V4, extras)
     }
 
     #[test]
