@@ -447,5 +447,5 @@ without-a-row:
   - skiff monitor
   - skiff node switch-monitor
   - skiff switch
-  Its state belongs to a container engine, which removes it with `delete --force`, and to no cluster:
+  Its state belongs to a container engine, and `crashes` in the kernel tests of the runtime kills it and runs it twice:
   - skiff oci
