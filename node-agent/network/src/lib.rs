@@ -554,12 +554,13 @@ impl PodNetwork {
     /// Installs these rules in the kernel.
     async fn enforce(&self, rules: &policy::Rules) -> Result<(), Error> {
         // After a failure every chain is created anew, which restores a table that another program has removed.
-        if self.try_enforce(rules).await.is_err() {
-            self.try_enforce(rules).await?;
+        let mut outcome = self.try_enforce(rules).await;
+        if outcome.is_err() {
+            outcome = self.try_enforce(rules).await;
         }
         let tables = Arc::clone(&self.policy_tables);
         tokio::spawn(async move { tables.sweep().await });
-        Ok(())
+        outcome
     }
 
     async fn try_enforce(&self, rules: &policy::Rules) -> Result<(), Error> {

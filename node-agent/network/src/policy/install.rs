@@ -33,7 +33,7 @@ const TRANSACTION_BYTES: usize = 64 << 10;
 /// The address ranges that are added to a set together.
 const RANGES_AT_ONCE: usize = 256;
 /// The chains or sets that one transaction removes.
-const REMOVALS_AT_ONCE: usize = 256;
+const REMOVALS_AT_ONCE: usize = 128;
 
 /// Rules whose chains are in the kernel. The chains stay for as long as this value exists.
 #[derive(Default)]
@@ -59,11 +59,22 @@ struct State {
     /// The chains that have all their rules.
     complete: HashMap<(Family, Direction), Lists<Weak<str>>>,
     in_force: Staged,
+    /// Whether the last activation has succeeded, so that no other chains than `in_force` can be in use.
+    is_active: bool,
     /// The families whose table may have chains or sets that `chains` lacks, such as an earlier agent's.
     with_leftovers: HashSet<Family>,
     /// The number in the last chain's name. It starts at random, because an earlier agent's chains are still
     /// in force.
     number: u64,
+}
+
+impl State {
+    /// Whether a family has chains that are staged for a later change.
+    fn has_staged(&self, family: Family) -> bool {
+        let in_force: HashSet<&str> = self.in_force.chains.iter().map(|(.., name)| &**name).collect();
+        let mut held = self.chains.iter().filter(|chain| chain.users.strong_count() > 0);
+        held.any(|chain| chain.family == family && !in_force.contains(&*chain.name))
+    }
 }
 
 /// The policy tables of the node namespace, one for each family that has rules.
@@ -80,6 +91,7 @@ impl Tables {
             chains: Vec::new(),
             complete: HashMap::new(),
             in_force: Staged::default(),
+            is_active: false,
             with_leftovers: config.families().iter().copied().collect(),
             number: RandomState::new().hash_one(()),
         };
@@ -163,31 +175,29 @@ impl Tables {
     /// table, and no connection tracking for it. Returns whether the set [`table::DENIALS`] exists, which
     /// `counts` asks for.
     pub fn activate(&self, staged: Staged, counts: bool) -> Result<bool, Refused> {
-        let chains = staged.chains.clone();
         let mut resolvers = staged.addresses.clone();
         resolvers.retain(|address| self.config.service_cidr.contains(*address));
         let families = self.config.families();
         let (with, without): (Vec<Family>, Vec<Family>) = {
             let mut state = self.state.lock();
-            state.in_force = staged;
-            for lists in state.complete.values_mut() {
-                lists.retain(|_, name| name.strong_count() > 0);
-            }
-            // A table also stays for the chains that are staged for a later change.
-            let (with, without): (Vec<Family>, _) = families.iter().partition(|family| {
-                let mut chains = state.chains.iter();
-                let mut addresses = state.in_force.addresses.iter();
-                chains.any(|chain| chain.family == **family && chain.users.strong_count() > 0)
-                    || addresses.any(|address| Family::of(*address) == **family)
-            });
+            let has_rules = |family| {
+                staged
+                    .addresses
+                    .iter()
+                    .any(|address| Family::of(*address) == family)
+            };
+            let (with, without): (Vec<Family>, _) = families
+                .iter()
+                .partition(|family| has_rules(**family) || state.has_staged(**family));
             state.chains.retain(|chain| with.contains(&chain.family));
+            state.complete.retain(|(family, _), _| with.contains(family));
             state.with_leftovers.retain(|family| with.contains(family));
             (with, without)
         };
         let dispatch = |rejecting: &[Family], counts: bool| {
             let extras = Extras { rejecting, counts };
             let of_family =
-                |family: &Family| table::dispatch(&chains, &resolvers, &self.config, *family, extras);
+                |family: &Family| table::dispatch(&staged.chains, &resolvers, &self.config, *family, extras);
             nftables::commit_all(with.iter().map(of_family)).map(|()| counts && with.contains(&Family::V4))
         };
         let removed = without
@@ -200,9 +210,12 @@ impl Tables {
                 .or_else(|_| dispatch(&[Family::V4], counts))
                 .or_else(|_| dispatch(&[], false))
         });
-        if outcome.is_err() {
+        let mut state = self.state.lock();
+        state.is_active = outcome.is_ok();
+        if outcome.is_ok() {
+            state.in_force = staged;
+        } else {
             // Another program may have removed chains, so the next attempt creates all anew.
-            let mut state = self.state.lock();
             state.complete.clear();
             state.with_leftovers.extend(families);
         }
@@ -228,14 +241,28 @@ impl Tables {
             let mut state = self.state.lock();
             let is_unused = |chain: &mut ListChain| chain.family == family && chain.users.strong_count() == 0;
             let unused = Vec::from_iter(state.chains.extract_if(.., is_unused));
-            (unused, state.with_leftovers.remove(&family))
+            for lists in state.complete.values_mut() {
+                lists.retain(|_, name| name.strong_count() > 0);
+            }
+            (unused, state.is_active && state.with_leftovers.remove(&family))
         };
-        let (chains, sets) = if has_leftovers {
-            self.list_unknown(family).await?
-        } else {
-            let names = Vec::from_iter(unused.into_iter().map(|chain| chain.name));
-            (names.clone(), names)
-        };
+        for unused in unused.chunks(REMOVALS_AT_ONCE) {
+            let mut changes = Changes::within(family, TABLE);
+            for ListChain { name, .. } in unused {
+                // A failed staging may not have created them, and removing them must not fail.
+                changes = changes.chain(&empty_chain(name)).group_set(name);
+                changes = changes.remove_chain(name).remove_set(name);
+            }
+            run_in_node(&self.node, || changes.commit()).await?;
+        }
+        if has_leftovers {
+            self.remove_leftovers(family).await?;
+        }
+        Ok(())
+    }
+
+    async fn remove_leftovers(&self, family: Family) -> Result<(), Error> {
+        let (chains, sets) = self.list_unknown(family).await?;
         // A chain can refer only to older ones.
         for names in chains.rchunks(REMOVALS_AT_ONCE) {
             let changes = Changes::within(family, TABLE);

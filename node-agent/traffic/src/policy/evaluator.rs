@@ -4,7 +4,8 @@
 //! task evaluates it and stages its rules in the kernel, and its previous rules stay in force until then.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
+    net::IpAddr,
     panic::resume_unwind,
     sync::Arc,
 };
@@ -68,10 +69,17 @@ impl Snapshot {
     }
 }
 
+/// The state of the inputs at one evaluation.
+#[derive(Clone)]
+struct Basis {
+    version: u64,
+    /// The addresses of the local pods.
+    addresses: Arc<HashSet<IpAddr>>,
+}
+
 /// The last evaluation of a slow namespace.
 struct Progress {
-    /// The version of its inputs.
-    version: u64,
+    basis: Basis,
     _staged: Staged,
 }
 
@@ -79,8 +87,8 @@ pub(super) struct Evaluator {
     stage: Stage,
     /// Counts the changes of the inputs.
     version: u64,
-    /// The rules of the last update with the version of its inputs; `None` before the first.
-    last: Option<(Shares, u64)>,
+    /// The rules of the last update; `None` before the first.
+    last: Option<(Shares, Basis)>,
     slow: BTreeMap<String, Progress>,
     /// The namespaces that have a task.
     running: BTreeSet<String>,
@@ -108,18 +116,32 @@ impl Evaluator {
         self.version
     }
 
-    /// Whether the last update has a namespace's rules for this version of the inputs, or for a later one.
-    pub fn has_evaluated(&self, namespace: &str, version: u64) -> bool {
-        self.slow
-            .get(namespace)
-            .is_none_or(|progress| progress.version >= version)
+    /// Whether the last update is right for a pod that the inputs have had since `version`. Older rules of
+    /// another namespace matter only if they could take the pod for an earlier one with its address.
+    pub fn has_evaluated(&self, pod: &PodFacts, version: u64) -> bool {
+        let mut outdated = self
+            .slow
+            .iter()
+            .filter(|(_, progress)| progress.basis.version < version);
+        !outdated.any(|(namespace, Progress { basis, .. })| {
+            *namespace == pod.namespace
+                || pod
+                    .addresses
+                    .iter()
+                    .any(|address| basis.addresses.contains(address))
+        })
     }
 
     /// Returns the rules to put in force now, and starts a task for each slow namespace whose rules are
     /// outdated.
     pub fn update(&mut self, inputs: &RuleInputs<'_>) -> Update {
+        let addresses = inputs.own.iter().flat_map(|pod| &pod.addresses);
+        let basis = Basis {
+            version: self.version,
+            addresses: Arc::new(addresses.copied().collect()),
+        };
         let shares = match self.last.take() {
-            Some((previous, version)) => self.revise(inputs, previous, version),
+            Some(previous) => self.revise(inputs, &basis, previous),
             // A slow namespace has no previous rules yet, so the first update waits for all.
             None => inputs.rules(),
         };
@@ -127,11 +149,12 @@ impl Evaluator {
             rules: shares.all(),
             closed: shares.closed(),
         };
-        self.last = Some((shares, self.version));
+        self.last = Some((shares, basis));
         update
     }
 
-    fn revise(&mut self, inputs: &RuleInputs<'_>, mut previous: Shares, version: u64) -> Shares {
+    fn revise(&mut self, inputs: &RuleInputs<'_>, basis: &Basis, last: (Shares, Basis)) -> Shares {
+        let (mut previous, previous_basis) = last;
         let mut shares = inputs.rules_within(|_, _| Budget::QUICK);
         let slow = shares.closed();
         self.slow.retain(|namespace, _| slow.contains(namespace));
@@ -144,30 +167,29 @@ impl Evaluator {
             share.retain(&own.flat_map(|pod| pod.addresses.iter().copied()).collect());
             shares.namespaces.insert(namespace.clone(), share);
             let progress = self.slow.entry(namespace.clone()).or_insert_with(|| Progress {
-                version,
+                basis: previous_basis.clone(),
                 _staged: Staged::default(),
             });
-            if progress.version < self.version && self.running.insert(namespace.clone()) {
+            if progress.basis.version < basis.version && self.running.insert(namespace.clone()) {
                 let snapshot = snapshot.get_or_insert_with(|| Arc::new(Snapshot::of(inputs)));
-                self.start(namespace, inputs, Arc::clone(snapshot));
+                self.start(namespace, inputs, basis.clone(), Arc::clone(snapshot));
             }
         }
         shares
     }
 
-    fn start(&mut self, namespace: String, inputs: &RuleInputs<'_>, snapshot: Arc<Snapshot>) {
+    fn start(&mut self, namespace: String, inputs: &RuleInputs<'_>, basis: Basis, snapshot: Arc<Snapshot>) {
         let policies = inputs.policies.iter();
         let policies = policies.filter(|(_, policy)| policy.metadata.namespace.as_ref() == Some(&namespace));
         let policies = BTreeMap::from_iter(policies.map(|(key, policy)| (key.clone(), policy.clone())));
         let stage = Arc::clone(&self.stage);
         let turns = self.turns.clone();
-        let version = self.version;
         self.tasks.spawn(async move {
             let turn = turns.acquire(&namespace).await;
             let mut shares = in_place(|| snapshot.rules(&policies));
             drop(turn);
             let progress = Progress {
-                version,
+                basis,
                 _staged: stage(shares.all()).await,
             };
             let share = shares.namespaces.remove(&namespace).unwrap_or_default();
@@ -187,7 +209,7 @@ impl Evaluator {
         // A quick evaluation may have overtaken the task.
         if let Some(known) = self.slow.get_mut(&namespace)
             && let Some((shares, _)) = &mut self.last
-            && progress.version > known.version
+            && progress.basis.version > known.basis.version
         {
             *known = progress;
             shares.namespaces.insert(namespace, share);

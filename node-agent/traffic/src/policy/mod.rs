@@ -356,6 +356,8 @@ async fn follow(
                 PodEvent::Relabelled => true,
             },
             () = evaluator.finished() => {
+                // Even equal rules are set again, which removes the chains that were staged in vain.
+                in_force = None;
                 due = Some(Instant::now());
                 false
             }
@@ -375,7 +377,7 @@ async fn follow(
                 }
                 let is_evaluated = |(address, version, _): &mut (PodAddress, u64, _)| {
                     let mut pods = own.iter().filter(|pod| pod.addresses.contains(&address.v4.into()));
-                    pods.all(|pod| evaluator.has_evaluated(&pod.namespace, *version))
+                    pods.all(|pod| evaluator.has_evaluated(pod, *version))
                 };
                 for (address, _, answer) in waiting.extract_if(.., is_evaluated) {
                     let has_rules = update.rules.contains_key(&address.v4.into());

@@ -155,7 +155,8 @@ async fn a_slow_namespace_keeps_its_rules_until_the_new_ones_are_staged_and_dela
 
     let version = evaluator.note_change();
     assert_eq!(update(&mut evaluator, &own, 2000, 2), [2, 1000, 1000]);
-    assert!(evaluator.has_evaluated("blue", version) && !evaluator.has_evaluated("red", version));
+    let [blue, red] = ["blue", "red"].map(|namespace| pods(namespace, 3, 1).remove(0));
+    assert!(evaluator.has_evaluated(&blue, version) && !evaluator.has_evaluated(&red, version));
     own[2].namespace = "blue".into();
     let next = evaluator.note_change();
     assert_eq!(
@@ -163,10 +164,11 @@ async fn a_slow_namespace_keeps_its_rules_until_the_new_ones_are_staged_and_dela
         [3, 1000, 3],
         "a reused address"
     );
+    assert!(!evaluator.has_evaluated(&own[2], next));
     kernel.add_permits(1);
     evaluator.finished().await;
     assert_eq!(update(&mut evaluator, &own, 3000, 3), [3, 2000, 3]);
-    assert!(evaluator.has_evaluated("red", version) && !evaluator.has_evaluated("red", next));
+    assert!(evaluator.has_evaluated(&red, version) && !evaluator.has_evaluated(&red, next));
 
     // The task for 3,000 ports ends after two later changes.
     evaluator.note_change();
