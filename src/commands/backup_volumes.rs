@@ -14,6 +14,7 @@ use anyhow::{Context as _, Result, ensure};
 use skiff_node_agent::volumes::{Restored, StoreError};
 use skiff_support::remedy;
 
+use super::volume::{download::Outcome, export_to};
 use crate::{
     args::BackupStep,
     backup::{self, Manifest, SavedVolume, coverage::Coverage},
@@ -159,8 +160,10 @@ pub fn run_step(node: &Paths, step: &BackupStep) -> Result<i32> {
     let BackupStep::Import { time, .. } = step else {
         let found = store.find(&volume.name)?;
         let found = found.ok_or_else(|| StoreError::Missing(volume.name.clone()))?;
-        let is_complete = super::volume::export_to(&store, &found, io::stdout().lock())?;
-        return Ok(if is_complete { 0 } else { INCOMPLETE_EXPORT });
+        return match export_to(&store, &found, io::stdout().lock())? {
+            Outcome::Complete => Ok(0),
+            _ => Ok(INCOMPLETE_EXPORT),
+        };
     };
     let warn = |loss: String| eprintln!("skiff: warning: in {claim}, {}", printable(&loss));
     match store.restore(&volume.name, &volume.info, *time, io::stdin().lock(), warn)? {

@@ -223,9 +223,8 @@ fn open_copy(copy: &Volume) -> Result<Replica> {
     Ok(replica)
 }
 
-/// Writes the archive of a volume or copy that no pod uses from the disk, and prints the warnings. Returns
-/// whether the archive has all the data.
-pub fn export_to(store: &Store, volume: &Volume, out: impl Write) -> Result<bool> {
+/// Writes the archive of a volume or copy that no pod uses from the disk, and prints the warnings.
+pub fn export_to(store: &Store, volume: &Volume, out: impl Write) -> Result<Outcome> {
     // Without the pin, a move that ended meanwhile would delete the files, and the archive would silently
     // lack them. A volume that cannot be pinned, as on a filesystem without locks, must still be exported.
     let _pinned = or_warn(volume.pin());
@@ -237,7 +236,10 @@ pub fn export_to(store: &Store, volume: &Volume, out: impl Write) -> Result<bool
     for warning in written.warnings {
         eprintln!("skiff: warning: {warning}");
     }
-    Ok(written.is_complete && replica.is_none_or(|replica| seal_of(&replica).is_some()))
+    if written.is_complete && replica.is_none_or(|replica| seal_of(&replica).is_some()) {
+        return Ok(Outcome::Complete);
+    }
+    Ok(Outcome::Incomplete)
 }
 
 fn export(paths: &Paths, store: &Store, given: &str, file: &Path) -> Result<()> {
@@ -249,31 +251,27 @@ fn export(paths: &Paths, store: &Store, given: &str, file: &Path) -> Result<()> 
         } else {
             None
         };
-        let Some(agent) = agent else {
-            return export_to(store, &volume, out);
+        let outcome = match agent {
+            Some(agent) => agent.download(name, &mut out)?,
+            None => export_to(store, &volume, out)?,
         };
-        match agent.download(name, &mut out)? {
-            Outcome::Complete => Ok(true),
-            Outcome::Incomplete => Ok(false),
+        match outcome {
+            Outcome::Complete => Ok(()),
+            Outcome::Incomplete => bail!(
+                "an archive of {name} lacks the data that the warnings name; only an export to standard output gives the rest"
+            ),
             Outcome::Missing => Err(StoreError::Missing(name.clone()).into()),
             Outcome::Inconsistent(reason) => {
                 bail!("cannot export {name} as it is at one instant: {reason}. Stop its pods, and try again")
             }
         }
     };
-    let check = |is_complete: bool| {
-        ensure!(
-            is_complete,
-            "the archive of {name} lacks the data that the warnings name"
-        );
-        Ok(())
-    };
     if file == "-" {
         ensure!(
             !io::stdout().is_terminal(),
             "refusing to write an archive to a terminal; give a file or redirect the output"
         );
-        return check(write(&mut io::stdout().lock())?);
+        return write(&mut io::stdout().lock());
     }
     let target = output::regular_file(file, "use - to write to standard output")?;
     // A directory that cannot be resolved fails the creation of the file.
@@ -282,13 +280,9 @@ fn export(paths: &Paths, store: &Store, given: &str, file: &Path) -> Result<()> 
         let root = root.canonicalize().with_context(|| format!("resolve {root:?}"))?;
         ensure!(!dir.starts_with(root), "{file:?} is inside the volume");
     }
-    let mut is_complete = false;
-    output::save(&target, |unfinished| {
-        is_complete = write(unfinished)?;
-        Ok(())
-    })?;
+    output::save(&target, |unfinished| write(unfinished))?;
     say!("exported {name} to {}", file.display());
-    check(is_complete)
+    Ok(())
 }
 
 fn import(store: &Store, given: &str, file: &Path, replace: bool, no_xattrs: bool) -> Result<()> {

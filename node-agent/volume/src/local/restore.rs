@@ -43,8 +43,8 @@ impl Store {
         warn: impl FnMut(String),
     ) -> Result<Restored, StoreError> {
         let mut archive = Reader::new(archive);
-        let first = archive.next().map_err(StoreError::Archive)?;
-        let origin = first.as_ref().and_then(|member| member.origin.clone());
+        let mut first = archive.next().map_err(StoreError::Archive)?;
+        let origin = first.as_mut().and_then(|member| member.origin.take());
         let exported = origin.filter(|(of, _)| of == name).map(|(_, lineage)| lineage);
         fs::create_dir_all(&self.data_dir).map_err(StoreError::io("create", &self.data_dir))?;
         let staging = match self.find(name)? {
@@ -68,14 +68,11 @@ impl Store {
         let data = staging.data();
         let mut losses = Warnings::default();
         let result = unpack(first, archive, &data, Some(&mut losses))
-            .and_then(|origin| {
-                rustix::fs::syncfs(&staging.lock)?;
-                Ok(origin)
-            })
+            .and_then(|_| Ok(rustix::fs::syncfs(&staging.lock)?))
             .map_err(StoreError::Archive)
-            .and_then(|origin| {
+            .and_then(|()| {
                 // Incomplete files continue no other copy.
-                let lineage = if origin.is_some() && losses.is_empty() {
+                let lineage = if losses.is_empty() {
                     lineage
                 } else {
                     Lineage::new(id)

@@ -15,7 +15,7 @@ skiff_tests::cases! {
         a_restore_keeps_newer_files_and_brings_lost_ones_back,
         the_volume_of_a_local_node_comes_back_on_a_node_of_another_name,
         whatever_a_pod_puts_into_its_volume_comes_back,
-        a_backup_or_an_export_that_lacks_data_is_saved_and_fails,
+        a_backup_or_an_export_that_lacks_data_fails,
         the_volumes_of_workers_are_saved_and_reach_their_pods_again;
 }
 
@@ -203,37 +203,42 @@ fn the_volumes_of_workers_are_saved_and_reach_their_pods_again(user: User) -> Re
     Ok(())
 }
 
-fn a_backup_or_an_export_that_lacks_data_is_saved_and_fails(user: User) -> Result<()> {
+fn a_backup_or_an_export_that_lacks_data_fails(user: User) -> Result<()> {
     let dir = tempfile::Builder::new().prefix("disk-").tempdir_in("/tmp")?;
     let disk = Disk::mount(dir.path(), DiskKind::Memory, 16)?;
     user.own(disk.path())?;
     let flags = format!("--node-name box --volume-dir {}", disk.path().display());
-    let cluster = Cluster::start_with(user, flags)?;
+    let cluster = Cluster::start_with(user, &*flags)?;
     create_claim(&cluster, "db", "box")?;
     in_volume(&cluster, "db", "echo precious >file")?;
     let volume = cluster.kubectl("get pvc db -o jsonpath={.spec.volumeName}");
     let file = disk.path().join(volume.succeeds()?).join("data/file");
+    let [state, archive] = ["state", "archive"].map(|name| cluster.home().join(name).display().to_string());
+    cluster
+        .skiff(["volume", "export", "default/db", &archive])
+        .succeeds()?;
+    let whole = fs::read(&archive)?;
     for index in 0..5 {
         rustix::fs::setxattr(&file, format!("user.{index}"), &[1; 60_000], XattrFlags::empty())
             .map_err(|_| UnmetNeed("extended attributes on tmpfs, from Linux 6.6".into()))?;
     }
 
-    let check = |name: &str| {
-        let saved = cluster.home().join(name);
-        for (command, error) in [
-            ("backup", "default/db lacks the data"),
-            ("volume export db", "lacks the data"),
-        ] {
-            let failed = cluster.skiff(format!("{command} {}", saved.display())).fails(1)?;
-            has(&failed, &["file\" has too many extended attributes", error])?;
-            ensure!(fs::read(&saved)?.len() > 1024);
-        }
-        Ok(saved)
-    };
-    check("through-the-agent")?;
-    cluster.down().succeeds()?;
-    let archive = check("from-the-disk")?;
-    let import = format!("volume import db {} --replace", archive.display());
-    cluster.skiff(import).succeeds()?;
-    same(fs::read_to_string(file)?.as_str(), "precious\n")
+    // The agent makes the first archives, and the command itself the others.
+    for _ in 0..2 {
+        let warning = "file\" has too many extended attributes";
+        let failed = cluster.skiff(["backup", &state]).fails(1)?;
+        has(&failed, &[warning, "was saved", "default/db lacks the data"])?;
+        let failed = cluster
+            .skiff(["volume", "export", "default/db", &archive])
+            .fails(1)?;
+        has(&failed, &[warning, "lacks the data"])?;
+        ensure!(fs::read(&archive)? == whole, "the earlier archive is gone");
+        cluster.down().succeeds()?;
+    }
+    cluster.skiff("down --purge --yes").succeeds()?;
+    let restored = cluster.skiff(["restore", &state]);
+    has(&restored.stderr, &["default/db", "has left out data"])?;
+    restored.succeeds()?;
+    cluster.up(&*flags).succeeds()?;
+    same(in_volume(&cluster, "db", "cat file")?.as_str(), "precious\n")
 }

@@ -304,24 +304,29 @@ fn records_that_cannot_be_honoured_are_refused() {
 }
 
 #[test]
-fn an_incomplete_export_names_no_origin() {
-    let (dir, store, volume) = filled();
+fn an_incomplete_export_is_refused_by_an_import_and_restored_with_a_warning() {
+    let (_dir, store, volume) = filled();
     let mut bytes = Vec::new();
     store.export_in_place(&volume).write_entries(&mut bytes).unwrap();
-    for is_complete in [true, false] {
-        let mut builder = Builder::new(bytes.clone());
-        if !is_complete {
-            let mut header = Header::new_gnu();
-            header.set_metadata(&volume.path().metadata().unwrap());
-            header.set_size(0);
-            let comment = [("comment", super::pax::INCOMPLETE)];
-            builder.append_pax_extensions(comment).unwrap();
-            builder.append_data(&mut header, ".", &b""[..]).unwrap();
-        }
-        let bytes = builder.into_inner().unwrap();
-        let mut archive = super::Reader::new(&bytes[..]);
-        let root = dir.path().join(is_complete.to_string());
-        let origin = super::unpack::unpack(archive.next().unwrap(), archive, &root, None);
-        assert_eq!(origin.unwrap().is_some(), is_complete);
-    }
+    let mut builder = Builder::new(bytes);
+    let mut header = Header::new_gnu();
+    header.set_metadata(&volume.path().metadata().unwrap());
+    header.set_size(0);
+    let comment = [("comment", super::pax::INCOMPLETE)];
+    builder.append_pax_extensions(comment).unwrap();
+    builder.append_data(&mut header, ".", &b""[..]).unwrap();
+    let bytes = builder.into_inner().unwrap();
+
+    let error = chain(&store.import(&volume.name, &bytes[..], true).unwrap_err());
+    assert!(error.contains("has left out data"), "{error}");
+    let lineage = volume.lineage().unwrap().unwrap();
+    let info = volume.info().unwrap();
+    skiff_sys::tree::remove(volume.dir()).unwrap();
+    let mut warnings = Vec::new();
+    let warn = |text| warnings.push(text);
+    store
+        .restore(&volume.name, &info, Default::default(), &bytes[..], warn)
+        .unwrap();
+    assert!(warnings.concat().contains("has left out data"), "{warnings:?}");
+    assert!(!volume.lineage().unwrap().unwrap().covers(&lineage));
 }

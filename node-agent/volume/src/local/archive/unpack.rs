@@ -27,10 +27,11 @@ use crate::{local::files::make_dir, walk::at};
 /// The set-user-ID and set-group-ID bits.
 const SET_IDS: u32 = 0o6000;
 
-/// Creates `root` with the archive's files, and returns the origin that a complete export has named. `first`
-/// is the member that the caller has read.
+/// Creates `root` with the archive's files, and returns the origin that an export has named. `first` is the
+/// member that the caller has read.
 ///
-/// An owner, attribute or size that this node cannot store is an error, unless there is a list of `losses`.
+/// An owner, attribute or size that this node cannot store is an error, and so is an incomplete export,
+/// unless there is a list of `losses`.
 pub fn unpack(
     first: Option<Member>,
     mut archive: Reader<impl Read>,
@@ -48,7 +49,9 @@ pub fn unpack(
     while let Some(mut member) = next {
         origin = origin.or(member.origin.take());
         if member.marks_incomplete {
-            origin = None;
+            let text =
+                "the export has left out data; to import the rest, unpack it with tar and pack it again";
+            tree.lose(&member, invalid(text))?;
         }
         let created = tree.create(&member, &mut archive);
         created.map_err(|error| at(&member.path, &error))?;
