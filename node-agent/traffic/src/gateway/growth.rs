@@ -65,7 +65,8 @@ fn a_gateway_with_its_routes_costs_what_its_size_suggests() {
         .unwrap();
     let _entered = runtime.enter();
     let mut has_served = false;
-    scenario(10).check(|objects, meter| {
+    let scenario = scenario(10).grow_only(sample("Service"), &["spec.ports"]);
+    scenario.check(|objects, meter| {
         let lines = runtime.block_on(lines(objects.stored()));
         let batch = meter.measure("read", || batch(&lines));
         let proxy = proxy();

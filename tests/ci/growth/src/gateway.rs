@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{Scenario, name, sample};
+use crate::{Scenario, name};
 
 const GROUP: &str = "gateway.networking.k8s.io";
 
@@ -13,7 +13,7 @@ pub fn object(kind: &str, spec: Value) -> Value {
     json!({"apiVersion": format!("{GROUP}/v1"), "kind": kind, "metadata": metadata, "spec": spec})
 }
 
-/// Returns the scenario, of which CI tries `sample_size` lists and pairs.
+/// Returns the scenario, of which CI tries `sample_size` lists and pairs. It lacks the backends' Service.
 pub fn scenario(sample_size: usize) -> Scenario {
     let selector = json!({"namespaces": {"from": "Selector", "selector": {}}});
     let listener = json!({"name": "$name", "port": 80, "protocol": "HTTP", "hostname": "$name.test"});
@@ -80,5 +80,4 @@ pub fn scenario(sample_size: usize) -> Scenario {
             Some(16),
             json!({"name": "shared", "sectionName": "$name"}),
         )
-        .grow_only(sample("Service"), &["spec.ports"])
 }
