@@ -362,6 +362,7 @@ impl Resolver {
         for (namespace, routes) in &mut self.routes {
             let are_all_stale = changes.all_routes || changes.namespaces.contains(namespace);
             let mut room = NAMESPACE_BYTES;
+            let mut admissions = routes::Admissions::new();
             for ((_, _, kind), route) in routes {
                 let is_stale = |binding: &Binding| {
                     let has_new_room = binding.is_over_limit && binding.cost <= room;
@@ -378,7 +379,14 @@ impl Resolver {
                     route.status = None;
                 }
                 let binding = route.binding.get_or_insert_with(|| {
-                    routes::bind(scope, *kind, &route.object, &mut route.patterns, room)
+                    routes::bind(
+                        scope,
+                        *kind,
+                        &route.object,
+                        &mut route.patterns,
+                        room,
+                        &mut admissions,
+                    )
                 });
                 let fits = binding.cost <= room;
                 if fits {

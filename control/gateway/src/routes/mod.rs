@@ -62,6 +62,10 @@ pub struct Binding {
     pub is_over_limit: bool,
 }
 
+/// Whether each listener, by its key, admits the routes of one namespace. A selector can be large, so it is
+/// not evaluated for each route.
+pub type Admissions = BTreeMap<String, bool>;
+
 /// Attaches a route to its parents' listeners, and resolves its rules. `room` is the rest of its namespace's
 /// limit, in bytes.
 pub fn bind(
@@ -70,6 +74,7 @@ pub fn bind(
     route: &Object<spec::Route>,
     patterns: &mut Patterns,
     room: usize,
+    admissions: &mut Admissions,
 ) -> Binding {
     let mut binding = Binding::default();
     let mut attached = BTreeMap::new();
@@ -80,7 +85,7 @@ pub fn bind(
         let Some(parent) = key.and_then(|key| scope.parents.get(&key)) else {
             continue;
         };
-        let selected = select(scope.objects, kind, route, reference, parent);
+        let selected = select(scope.objects, kind, route, reference, parent, admissions);
         attached.extend(
             selected
                 .iter()
@@ -192,9 +197,10 @@ fn select<'p>(
     route: &Object<spec::Route>,
     reference: &Reference,
     parent: &'p Parent,
+    admissions: &mut Admissions,
 ) -> Result<Vec<&'p Listener>, Fault> {
     let mut listeners: Vec<_> = parent.listeners.iter().collect();
-    let mut narrow = |reason, message: &str, keep: &dyn Fn(&Listener) -> bool| {
+    let mut narrow = |reason, message: &str, keep: &mut dyn FnMut(&Listener) -> bool| {
         listeners.retain(|listener| keep(listener));
         if listeners.is_empty() {
             Err(Fault::new(reason, message))
@@ -205,7 +211,7 @@ fn select<'p>(
     narrow(
         "NoMatchingParent",
         "the parent has no such listener",
-        &|listener| {
+        &mut |listener| {
             reference
                 .section_name
                 .as_ref()
@@ -216,16 +222,16 @@ fn select<'p>(
     narrow(
         "NotAllowedByListeners",
         "no listener allows this kind of route from this namespace",
-        &|listener| {
+        &mut |listener| {
             let allowed = &listener.spec.allowed_routes.namespaces;
-            listener.kinds.contains(&kind)
-                && objects.admits(allowed, "Same", &parent.namespace, &route.meta.namespace)
+            let admits = || objects.admits(allowed, "Same", &parent.namespace, &route.meta.namespace);
+            listener.kinds.contains(&kind) && *admissions.entry(listener.key.clone()).or_insert_with(admits)
         },
     )?;
     narrow(
         "NoMatchingListenerHostname",
         "no listener has one of the route's host names",
-        &|listener| !hostname::intersect(&listener.spec.hostname, &route.spec.hostnames).is_empty(),
+        &mut |listener| !hostname::intersect(&listener.spec.hostname, &route.spec.hostnames).is_empty(),
     )?;
     Ok(listeners)
 }
