@@ -82,10 +82,13 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
     if units == Services::Remove {
         services::remove(paths)?;
     }
-    if args.purge
-        && let Err(error) = crate::kubeconfig::remove_merged(paths)
-    {
-        eprintln!("skiff: warning: {error:#}");
+    // The purge goes on after a failure, because it may free the space that a retry needs.
+    let mut unmerged = Ok(());
+    if args.purge {
+        match crate::kubeconfig::remove_merged(paths) {
+            Err(error) if !error.has_entries => eprintln!("skiff: warning: {error}"),
+            outcome => unmerged = outcome,
+        }
     }
     let start = services::start_command(paths);
     // A corrupt `cluster.json` must not prevent stopping pods; nothing here writes it.
@@ -127,7 +130,7 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
     if let Some(start) = start {
         say!("The services start again at boot, or with `{start}`.");
     }
-    Ok(())
+    Ok(unmerged?)
 }
 
 /// Says that the chosen cluster does not exist. That is no error, so that a script can always clean up.

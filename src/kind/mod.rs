@@ -249,7 +249,8 @@ fn delete(base: &Paths, name: &str, files: &Kubeconfig) -> Result<bool> {
         if !exists {
             warn(&format!("there is no cluster {name:?}; see `kind get clusters`"));
         }
-        unmerged.map(|()| exists)
+        unmerged?;
+        anyhow::Ok(exists)
     };
     delete().with_context(|| format!("failed to delete cluster {name:?}"))
 }

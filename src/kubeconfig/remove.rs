@@ -28,19 +28,27 @@ use crate::{
     paths::Paths,
 };
 
+/// The kubeconfigs from which entries could not be removed, each with the cause and the remedy.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .failures.join("\n"))]
+pub struct RemovalError {
+    failures: Vec<String>,
+    /// Whether one of the files is known to keep an entry. Otherwise none of them could be read.
+    pub has_entries: bool,
+}
+
 /// Removes the merged entries of this data directory from the files of `KUBECONFIG` and from
-/// `~/.kube/config`. A file that cannot be changed does not keep the others from being changed. The error
-/// names the remedy.
-pub fn remove_merged(paths: &Paths) -> Result<()> {
+/// `~/.kube/config`. A file that cannot be changed does not keep the others from being changed.
+pub fn remove_merged(paths: &Paths) -> Result<(), RemovalError> {
     remove_merged_from(&user_files(), paths)
 }
 
 /// Removes the merged entries of this data directory from these files.
-pub fn remove_merged_from(files: &[PathBuf], paths: &Paths) -> Result<()> {
+pub fn remove_merged_from(files: &[PathBuf], paths: &Paths) -> Result<(), RemovalError> {
     remove_from(files, &paths.data, |line| say!("{line}"))
 }
 
-fn remove_from(files: &[PathBuf], data: &Path, mut print: impl FnMut(String)) -> Result<()> {
+fn remove_from(files: &[PathBuf], data: &Path, mut print: impl FnMut(String)) -> Result<(), RemovalError> {
     let mut configs = Vec::new();
     let mut failures = Vec::new();
     let mut note_failure = |file: &Path, error: anyhow::Error| {
@@ -61,6 +69,7 @@ fn remove_from(files: &[PathBuf], data: &Path, mut print: impl FnMut(String)) ->
             Err(error) => note_failure(file, error),
         }
     }
+    let mut has_entries = false;
     let all = Vec::from_iter(configs.iter().map(|(_, config)| config));
     for (file, config) in &configs {
         let mut plan = Plan::new(config, &all, data);
@@ -69,14 +78,20 @@ fn remove_from(files: &[PathBuf], data: &Path, mut print: impl FnMut(String)) ->
                 Ok(done) => plan = done,
                 Err(error) => {
                     note_failure(file, error);
+                    has_entries = true;
                     continue;
                 }
             }
         }
         plan.describe(file).into_iter().for_each(&mut print);
     }
-    ensure!(failures.is_empty(), "{}", failures.join("\n"));
-    Ok(())
+    if failures.is_empty() {
+        return Ok(());
+    }
+    Err(RemovalError {
+        failures,
+        has_entries,
+    })
 }
 
 /// Removes the lock and the temporary file that a killed merge or removal has left beside a kubeconfig.
