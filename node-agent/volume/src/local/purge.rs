@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use skiff_support::absence::is_absent;
+use skiff_support::{absence::is_absent, temporary};
 use skiff_sys::tree;
 
 use super::{
@@ -48,6 +48,9 @@ impl Store {
         for dir in self.dirs()? {
             self.remove_temporary(&dir)?;
             let left = Volume::all_in(&dir)?;
+            for volume in &left {
+                temporary::sweep(&volume.dir);
+            }
             // A volume whose owner cannot be read may be this node's.
             let is_foreign = |volume: &Volume| matches!(self.owner(volume), Ok(Owner::OtherNode));
             if left.iter().all(is_foreign) {

@@ -1,6 +1,7 @@
 //! A host on which the rows run, one trial after another. Each trial starts and ends without a cluster.
 
 use std::{
+    ffi::OsStr,
     fs::{self, File},
     os::unix::{fs::PermissionsExt as _, net::UnixDatagram, process::ExitStatusExt as _},
     path::{Path, PathBuf},
@@ -133,7 +134,11 @@ impl<'a> Bench<'a> {
                 let was_done = row.done.as_ref().is_some_and(|text| retry.stderr.contains(text));
                 ensure!(retry.code == 0 || was_done, "the retry fails: {}", retry.stderr);
             }
-            let surplus = self.surplus(reference, trace);
+            let mut surplus = self.surplus(reference, trace);
+            if let Some(start) = &row.history {
+                let is_record = |name: &OsStr| name.to_string_lossy().starts_with(start);
+                surplus.retain(|path| !path.file_name().is_some_and(is_record));
+            }
             self.script(row, &row.check).context("the result is wrong")?;
             ensure!(surplus.is_empty(), "files pile up: {surplus:?}");
         }

@@ -22,6 +22,7 @@ pub struct Row {
     pub done: Option<String>,
     pub replaces: Option<String>,
     pub unrecorded: Option<String>,
+    pub history: Option<String>,
     pub foreground: bool,
     pub systemd: bool,
     pub slow: bool,

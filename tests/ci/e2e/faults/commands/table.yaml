@@ -10,6 +10,7 @@
 #   done        a part of the error with which a retry may say that the work is done; `check` must still pass
 #   replaces    the file of the user that the command replaces
 #   unrecorded  a directory of the user that the command marks before it records it, so that a purge cannot know it
+#   history     the start of the names of records, of which each run adds one up to a limit
 #   foreground  whether the command runs until it is stopped, which the test does once it is ready
 #   systemd     whether the machine seems to run systemd, whose programs are stand-ins
 #   slow        whether a trial starts clusters; CI runs only some of these rows
@@ -315,6 +316,7 @@ rows:
     setup: stopped
     run: skiff volume import --replace pvc-1 "$FIXTURES/new.tar"
     check: has_files new
+    history: timeline-
   volume-delete:
     setup: stopped
     run: skiff volume delete --yes pvc-1
