@@ -1,10 +1,10 @@
 //! Installs the rules of network policies, so that a change costs only as much as the lists of allow rules
 //! that are new.
 //!
-//! Each distinct list has a chain and a set of one name, which never change. [`Tables::stage`] creates the missing chains in small
-//! transactions, between which other changes pass. [`Tables::activate`] points the pods at their chains in
-//! one transaction, and [`Tables::sweep`] removes the unused chains. The kernel refuses to remove a chain or
-//! a set that is in use, so no sweep can change the rules in force.
+//! Each distinct list has a chain and a set of one name, which never change. [`Tables::stage`] creates the
+//! missing chains in small transactions, between which other changes pass. [`Tables::activate`] points the
+//! pods at their chains in one transaction, and [`Tables::sweep`] removes the unused chains. The kernel
+//! refuses to remove a chain or a set that is in use, so no sweep can change the rules in force.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},

@@ -20,7 +20,7 @@ const STEPS_PER_OBJECT: usize = 500;
 const BASE_ITEMS: usize = 250_000;
 /// The additional items for each pair of a local pod and a known pod or namespace.
 const ITEMS_PER_PAIR: usize = 4;
-/// The limit on the packet rules of one namespace. The kernel checks all rules of a table in every transaction.
+/// The limit on the packet rules of one namespace. The kernel checks the whole table in each transaction.
 const MAX_KERNEL_RULES: usize = 10_000;
 
 /// The policies of a namespace need more than its share.
