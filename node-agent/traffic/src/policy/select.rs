@@ -25,7 +25,7 @@ use skiff_pod_network::policy::{self, AddressRange, Allow, PodRules, PortRange};
 use super::{
     proxy::{self, ProxyPod},
     resolver::Resolver,
-    shares::{Budget, OverBudget, Share, Shares},
+    shares::{Budget, OverBudget, Selector, Share, Shares},
 };
 use crate::ingress::class::Classes;
 
@@ -221,9 +221,10 @@ impl<'w> Evaluation<'w> {
     ) -> Result<Vec<Selection<'p>>, OverBudget> {
         let mut selections = Vec::new();
         for &policy in policies {
+            let selector = Selector::new(policy.pod_selector.as_ref());
             let mut selected = Vec::new();
             for (position, pod) in own.iter().enumerate() {
-                if !self.budget.selects(policy.pod_selector.as_ref(), &pod.labels)? {
+                if !self.budget.selects(selector, &pod.labels)? {
                     continue;
                 }
                 if restricts(policy, "Ingress") {
@@ -358,12 +359,14 @@ impl<'w> Evaluation<'w> {
         };
         let selectors = from.into_iter().flatten().filter(|peer| peer.ip_block.is_none());
         for peer in selectors {
+            let of_namespaces = Selector::new(peer.namespace_selector.as_ref());
+            let of_pods = Selector::new(peer.pod_selector.as_ref());
             for pod in self.proxy {
-                let is_in_namespace = match &peer.namespace_selector {
-                    Some(selector) => self.budget.selects(Some(selector), &pod.namespace_labels)?,
+                let is_in_namespace = match peer.namespace_selector {
+                    Some(_) => self.budget.selects(of_namespaces, &pod.namespace_labels)?,
                     None => pod.namespace == Some(self.namespace),
                 };
-                if is_in_namespace && self.budget.selects(peer.pod_selector.as_ref(), &pod.labels)? {
+                if is_in_namespace && self.budget.selects(of_pods, &pod.labels)? {
                     ranges.push(IpNet::from(pod.address).into());
                 }
             }
@@ -403,13 +406,14 @@ impl<'w> Evaluation<'w> {
                 ranges.extend(named);
                 continue;
             }
+            let selector = Selector::new(peer.pod_selector.as_ref());
             for namespace in self.namespaces_of(peer)? {
                 for &pod in self.pods.get(namespace).into_iter().flatten() {
-                    if !self.budget.selects(peer.pod_selector.as_ref(), &pod.labels)? {
+                    if !self.budget.selects(selector, &pod.labels)? {
                         continue;
                     }
+                    self.budget.spend(Budget::STEPS_PER_PEER)?;
                     if seen.insert(std::ptr::from_ref(pod)) {
-                        self.budget.spend(Budget::STEPS_PER_PEER)?;
                         ranges.extend(pod.ranges());
                         pods.push(pod);
                     }
@@ -427,9 +431,10 @@ impl<'w> Evaluation<'w> {
         let Some(selector) = &peer.namespace_selector else {
             return Ok(vec![self.namespace]);
         };
+        let selector = Selector::new(Some(selector));
         let mut names = Vec::new();
         for (name, namespace) in self.namespaces {
-            if self.budget.selects(Some(selector), namespace.labels())? {
+            if self.budget.selects(selector, namespace.labels())? {
                 names.push(name.as_str());
             }
         }

@@ -41,7 +41,7 @@ impl Budget {
         kernel_rules: 250,
     };
 
-    /// The steps for collecting and sorting the addresses of one pod.
+    /// The steps for looking up one selected pod, and for collecting and sorting its addresses.
     pub const STEPS_PER_PEER: usize = 4;
 
     /// Returns the budget of a namespace with `own` pods on a node that knows `known` pods and namespaces.
@@ -84,20 +84,36 @@ impl Budget {
         Ok(())
     }
 
-    /// Charges for a selector, and returns whether it matches. An absent one matches everything.
+    /// Charges for a selector, and returns whether it matches.
     pub fn selects(
         &mut self,
-        selector: Option<&LabelSelector>,
+        selector: Selector<'_>,
         labels: &BTreeMap<String, String>,
     ) -> Result<bool, OverBudget> {
-        self.spend(1)?;
-        let Some(selector) = selector else {
-            return Ok(true);
-        };
-        let terms = selector.match_expressions.iter().flatten();
-        let values = terms.map(|term| 1 + term.values.as_ref().map_or(0, Vec::len));
-        self.spend(values.sum::<usize>() + selector.match_labels.as_ref().map_or(0, BTreeMap::len))?;
-        Ok(selects(selector, labels))
+        self.spend(selector.steps)?;
+        Ok(selector.terms.is_none_or(|terms| selects(terms, labels)))
+    }
+}
+
+/// A label selector with the cost of one match, which is counted once for all objects.
+#[derive(Clone, Copy)]
+pub(super) struct Selector<'p> {
+    /// `None` if the selector is absent or empty, and so matches everything.
+    terms: Option<&'p LabelSelector>,
+    steps: usize,
+}
+
+impl<'p> Selector<'p> {
+    pub fn new(selector: Option<&'p LabelSelector>) -> Self {
+        let size = selector.map_or(0, |selector| {
+            let terms = selector.match_expressions.iter().flatten();
+            let values = terms.map(|term| 1 + term.values.as_ref().map_or(0, Vec::len));
+            values.sum::<usize>() + selector.match_labels.as_ref().map_or(0, BTreeMap::len)
+        });
+        Self {
+            terms: if size == 0 { None } else { selector },
+            steps: 1 + size,
+        }
     }
 }
 
