@@ -207,6 +207,7 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/server-given",
             "skiff.dev/kind",
             "skiff.dev/whiteout",
+            "skiff.dev/incomplete",
             "skiff.dev/lineage",
             "skiff.dev/unreadable",
             "skiff.dev/PortInUse",
