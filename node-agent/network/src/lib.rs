@@ -553,7 +553,7 @@ impl PodNetwork {
 
     /// Installs these rules in the kernel.
     async fn enforce(&self, rules: &policy::Rules) -> Result<(), Error> {
-        // The second attempt creates every chain anew, in case another program has removed the table.
+        // The retry recreates every chain, in case another program has removed the table.
         let mut outcome = self.try_enforce(rules).await;
         if outcome.is_err() {
             outcome = self.try_enforce(rules).await;

@@ -215,7 +215,7 @@ impl Tables {
         if outcome.is_ok() {
             state.in_force = staged;
         } else {
-            // Another program may have removed chains, so the next attempt creates all anew.
+            // Another program may have removed chains, so a retry recreates all of them.
             state.complete.clear();
             state.with_leftovers.extend(families);
         }
