@@ -61,6 +61,7 @@ impl Membership {
     }
 
     async fn take_keys(&self) -> Result<(), Status> {
+        let _adopting = self.key_adoption.lock().await;
         let Some(entry) = self.store.get(RECORD.as_bytes()) else {
             return Ok(());
         };

@@ -54,6 +54,8 @@ pub struct Membership {
     known: watch::Sender<Vec<record::Record>>,
     /// Counts changes to the member data, including revocations.
     revocations: watch::Sender<u64>,
+    /// Held while keys are adopted, so that no caller goes on while another has put only some of them in force.
+    key_adoption: tokio::sync::Mutex<()>,
 }
 
 impl Membership {
@@ -69,6 +71,7 @@ impl Membership {
             changed: Notify::new(),
             known: watch::Sender::default(),
             revocations: watch::Sender::new(0),
+            key_adoption: tokio::sync::Mutex::default(),
         })
     }
 

@@ -168,11 +168,8 @@ fn a_restore_keeps_a_later_rotation_of_keys(user: User) -> Result<()> {
     })?;
     eventually("a new key for Secrets", || {
         let log = fs::read_to_string(cluster.data_dir().join("logs/server.log"))?;
-        let (_, since) = log
-            .rsplit_once("loaded the cluster's keys")
-            .context("no rotation")?;
         // The first of these lines belongs to the rotation itself.
-        same(since.matches("re-encrypted Secrets").count(), 2)
+        same(log.matches("re-encrypted Secrets").count(), 2).context(log)
     })?;
     cluster.skiff("server rotate-keys --finish --force").succeeds()?;
 
