@@ -116,7 +116,12 @@ check_image() {
     tests/bench/image-size "$out"/packages/*-image-amd64.tar
     tests/release-checks/image "$out"/packages/*-image-amd64.tar
 }
-check_conformance() { tests/release-checks/conformance/run --out "$out/conformance"; }
+# As root, because the tests of in-place resize need cgroups.
+check_conformance() {
+    local harness=tests/release-checks/conformance
+    $harness/run --out "$out/roles" --shell $harness/roles
+    $harness/run --out "$out/conformance" --root
+}
 check_upgrades() { with_ci_build tests/release-checks/upgrade; }
 check_programs() { with_ci_build tests/release-checks/operators; }
 check_growth_on_node() { tests/release-checks/growth; }

@@ -3,7 +3,8 @@
 # systemd, cgroup v2 only and a user "dev" with a subordinate ID range, lingering and delegated controllers.
 # Needs root and 3 GB of disk.
 #
-# TCG=1 adds a kernel and an initrd for QEMU. GUESTPKGS=a,b adds packages; use a cache of its own for that.
+# TCG=1 adds a kernel and an initrd for QEMU. GUESTPKGS=a,b adds packages, and GUESTDISK sets the size of
+# the disk; use a cache of its own for those.
 set -euo pipefail
 cache=${VMCACHE:-/var/cache/skiff-vm}
 tcg=${TCG:-0}
@@ -105,6 +106,6 @@ if [ "$tcg" != 0 ]; then
     cp "$root"/boot/vmlinuz-* "$work/vmlinuz"
 fi
 rm -f "$root"/boot/initrd* "$root"/var/cache/apt/*.bin
-mke2fs -q -F -t ext4 -O ^has_journal -E lazy_itable_init=1 -m 0 -d "$root" "$work/root.img" 2600M
+mke2fs -q -F -t ext4 -O ^has_journal -E lazy_itable_init=1 -m 0 -d "$root" "$work/root.img" "${GUESTDISK:-2600M}"
 mv "$work/root.img" "$cache/"
 [ "$tcg" = 0 ] || mv "$work/vmlinuz" "$cache/"
