@@ -26,6 +26,9 @@ pub struct Descriptor {
     #[serde(default)]
     pub annotations: BTreeMap<String, String>,
     pub platform: Option<Platform>,
+    /// Other places that have the content, for a layer that the registry does not hold.
+    #[serde(default)]
+    pub urls: Vec<String>,
 }
 
 /// The manifest of one platform.

@@ -68,7 +68,7 @@ pub fn layer(entries: &[Entry]) -> Vec<u8> {
 pub struct Blobs(pub BTreeMap<String, Vec<u8>>);
 
 impl Blobs {
-    fn add(&mut self, kind: &str, bytes: impl Into<Vec<u8>>) -> Value {
+    pub fn add(&mut self, kind: &str, bytes: impl Into<Vec<u8>>) -> Value {
         let bytes = bytes.into();
         let kind = format!("application/vnd.oci.image.{kind}");
         let descriptor = json!({"mediaType": kind, "digest": sha256(&bytes), "size": bytes.len()});

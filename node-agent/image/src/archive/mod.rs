@@ -159,7 +159,12 @@ fn oci_layout(files: &Files, host: &Host) -> Result<Vec<LocalImage>> {
     let index: Document = files.json("index.json")?;
     let whole: WholeIndex = files.json("index.json")?;
     let entries = index.manifests.unwrap_or_default();
-    let rank = |entry: &Descriptor| host.rank(entry.platform.as_ref());
+    let rank = |entry: &Descriptor| {
+        if entry.annotations.contains_key(SUBJECT) {
+            return None;
+        }
+        host.rank(entry.platform.as_ref())
+    };
     let mut found = Vec::new();
     let mut no_platform = None;
     for entry in &entries {
@@ -189,6 +194,8 @@ fn oci_layout(files: &Files, host: &Host) -> Result<Vec<LocalImage>> {
 }
 
 const FULL_NAME: &str = "io.containerd.image.name";
+/// Marks an entry as a signature or an attestation of another.
+const SUBJECT: &str = "io.containerd.manifest.subject";
 const REF_NAME: &str = "org.opencontainers.image.ref.name";
 
 fn label(entry: &Descriptor) -> Option<&String> {

@@ -10,7 +10,10 @@ use reqwest::{
 use serde::Deserialize;
 use skiff_formats::go_json;
 
-use super::http::{Http, RequestError};
+use super::{
+    challenge,
+    http::{Http, RequestError},
+};
 use crate::Credentials;
 
 /// Returns the `Authorization` header that answers a 401, or `None` if these credentials cannot. `repository`
@@ -22,24 +25,13 @@ pub async fn answer(
     repository: &str,
 ) -> Result<Option<HeaderValue>, RequestError> {
     let headers = refusal.headers().get_all(WWW_AUTHENTICATE).iter();
-    // A malformed challenge is skipped. If no other is left, the caller reports the 401.
-    let parsed = headers.filter_map(|header| http_auth::parse_challenges(header.to_str().ok()?).ok());
-    let challenges: Vec<_> = parsed.flatten().collect();
-    let offered = |scheme| {
-        challenges
-            .iter()
-            .find(|challenge| challenge.scheme.eq_ignore_ascii_case(scheme))
-    };
+    let parsed = headers.flat_map(|header| challenge::parse(&String::from_utf8_lossy(header.as_bytes())));
+    let challenges: Vec<_> = parsed.collect();
+    let offered = |scheme| challenges.iter().find(|challenge| challenge.is(scheme));
     let text = match (offered("bearer"), credentials) {
         (_, Credentials::RegistryToken(token)) => format!("Bearer {token}"),
         (Some(challenge), _) => {
-            let parameter = |name| {
-                let found = challenge
-                    .params
-                    .iter()
-                    .find(|(key, _)| key.eq_ignore_ascii_case(name));
-                found.map(|(_, value)| value.to_unescaped())
-            };
+            let parameter = |name| challenge.parameter(name).map(str::to_owned);
             let realm = parameter("realm").and_then(|realm| refusal.url().join(&realm).ok());
             let request = TokenRequest {
                 realm: realm.context("the registry asks for a token but names no valid token service")?,

@@ -191,6 +191,16 @@ impl Http {
         })
     }
 
+    /// Returns connections for a server that has nothing to do with the registry. They have the same rules
+    /// for addresses, but none of the registry's TLS settings, such as its client certificate.
+    pub async fn foreign(&self, url: &Url) -> anyhow::Result<Self> {
+        let endpoint = Endpoint {
+            root: url.clone(),
+            verify: true,
+        };
+        Self::new(&endpoint, tls::TlsFiles::default(), self.listeners.clone()).await
+    }
+
     /// Sends a request and follows its redirects. Returns the last response, of any status.
     ///
     /// Credentials stay with the origin of the first request. reqwest's own redirects compare each hop only

@@ -5,6 +5,7 @@
 
 mod access;
 mod auth;
+mod challenge;
 mod earlier_releases;
 mod endpoint;
 mod file;

@@ -24,6 +24,8 @@ const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, applicati
 
 /// Challenges answered per request: the first token, and a new one if that is refused.
 const MAX_CHALLENGES: usize = 2;
+/// The most `urls` of one layer that are tried.
+const MAX_LAYER_URLS: usize = 4;
 
 pub struct Session<'a> {
     pub http: &'a Http,
@@ -82,7 +84,7 @@ impl Session<'_> {
         let mut received = offset;
         let mut backoff = Backoff::default();
         loop {
-            let mut response = self.get("blobs", &blob.digest, received).await?;
+            let mut response = self.get_layer(blob, received).await?;
             // A server may ignore `Range` and start again.
             let mut position = range_start(&response)
                 .filter(|start| *start <= received)
@@ -127,6 +129,44 @@ impl Session<'_> {
         }
     }
 
+    /// Requests a layer from the registry, or from its `urls` if the registry does not have it.
+    async fn get_layer(&self, blob: &Descriptor, offset: u64) -> Result<Response, RequestError> {
+        let mut result = self.get("blobs", &blob.digest, offset).await;
+        if !matches!(
+            result,
+            Err(RequestError::Status {
+                status: StatusCode::NOT_FOUND,
+                ..
+            })
+        ) {
+            return result;
+        }
+        let urls = blob.urls.iter().filter_map(|url| Url::parse(url).ok());
+        let urls = urls.filter(|url| matches!(url.scheme(), "http" | "https"));
+        for url in urls.take(MAX_LAYER_URLS) {
+            result = self.get_foreign(url, offset).await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
+    }
+
+    /// Requests a URL that a manifest names. The server gets no credentials. The image's author may have
+    /// chosen a server that only the node reaches, so an error does not quote the response.
+    async fn get_foreign(&self, url: Url, offset: u64) -> Result<Response, RequestError> {
+        let server = authority(&url);
+        let http = self.http.foreign(&url).await?;
+        let request = http.client.request(Method::GET, url);
+        let response = http.send(request.headers(range_from(offset)?)).await?;
+        let status = response.status();
+        if !status.is_success() {
+            let error = anyhow::anyhow!("the layer's urls lead to {server}, which returned {status}");
+            return Err(error.into());
+        }
+        Ok(response)
+    }
+
     async fn get(&self, kind: &str, name: &str, offset: u64) -> Result<Response, RequestError> {
         let response = self.request(Method::GET, kind, name, offset).await?;
         if !response.status().is_success() {
@@ -148,15 +188,9 @@ impl Session<'_> {
         if let Some(upstream) = self.upstream {
             url.query_pairs_mut().append_pair("ns", upstream);
         }
-        let mut headers = HeaderMap::new();
+        let mut headers = range_from(offset)?;
         if kind == "manifests" {
             headers.insert(ACCEPT, HeaderValue::from_static(MANIFEST_TYPES));
-        }
-        if offset > 0 {
-            headers.insert(
-                RANGE,
-                format!("bytes={offset}-").try_into().context("write a range")?,
-            );
         }
         let mut challenges = 0;
         loop {
@@ -212,6 +246,16 @@ impl Session<'_> {
         authorizations.insert(origin, answer);
         Ok(true)
     }
+}
+
+/// Returns the headers that ask for a blob from `offset` on.
+fn range_from(offset: u64) -> Result<HeaderMap, RequestError> {
+    let mut headers = HeaderMap::new();
+    if offset > 0 {
+        let range = format!("bytes={offset}-").try_into().context("write a range")?;
+        headers.insert(RANGE, range);
+    }
+    Ok(headers)
 }
 
 /// The offset of a response's first byte in the blob.

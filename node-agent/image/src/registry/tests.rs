@@ -563,6 +563,71 @@ async fn pull_and_import<T>(
 }
 
 #[tokio::test]
+async fn a_layer_comes_from_its_urls_without_the_login() {
+    let mut blobs = Blobs::default();
+    let image = blobs.image("run", &[layer(&[entry("file", content())])]);
+    let mut manifest: Value = serde_json::from_slice(&blobs.0[image["digest"].as_str().unwrap()]).unwrap();
+    let bytes = blobs
+        .0
+        .remove(manifest["layers"][0]["digest"].as_str().unwrap())
+        .unwrap();
+    let foreign = Server::start(move |request| match request.path.as_str() {
+        "/layer" => Response::new(200, bytes.clone()),
+        _ => Response::new(401, "private text").header("WWW-Authenticate", "Basic"),
+    });
+    for (paths, is_found) in [(&["private", "layer"][..], true), (&["private"], false)] {
+        let urls = paths.iter().map(|path| format!("http://{}/{path}", foreign.host));
+        manifest["layers"][0]["urls"] = urls.chain(["file:///etc/hostname".to_owned()]).collect();
+        let top = blobs.add("manifest.v1+json", manifest.to_string());
+        let served = blobs.clone();
+        let server = Server::start(move |request| match request.header("authorization") {
+            LOGIN => serve(&served, &top, request),
+            _ => Response::new(401, "").header("WWW-Authenticate", "Basic realm=/"),
+        });
+        let pulled = pull_with(
+            Config::default(),
+            &server.image(),
+            &keyring(&server.host, &["right"]),
+        )
+        .await;
+        if is_found {
+            pulled.unwrap();
+        } else {
+            let message = pulled.unwrap_err();
+            assert!(
+                message.contains("urls") && !message.contains("private text"),
+                "{message}"
+            );
+        }
+        let requests = foreign.take_requests();
+        assert_eq!(requests.len(), paths.len());
+        assert!(
+            requests
+                .iter()
+                .all(|request| request.header("authorization").is_empty())
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_import_skips_the_signature_of_an_image() {
+    let mut blobs = Blobs::default();
+    let mut image = blobs.image("run", &[]);
+    image["annotations"] = json!({"io.containerd.image.name": "registry.test/app:v1"});
+    let config = blobs.add("empty", "{}");
+    let mut signature = blobs.add(
+        "manifest.v1+json",
+        json!({"config": config, "layers": [config]}).to_string(),
+    );
+    signature["annotations"] = json!({"io.containerd.manifest.subject": image["digest"]});
+    let (dir, store) = testing::store(Config::default());
+    blobs.write_layout(dir.path(), &image);
+    let index = json!({"manifests": [signature, image]});
+    fs::write(dir.path().join("index.json"), index.to_string()).unwrap();
+    assert_eq!(store.import(dir.path(), None).await.unwrap().len(), 1);
+}
+
+#[tokio::test]
 async fn pull_and_import_choose_the_same_platform() {
     let mut blobs = Blobs::default();
     let [plain, mut variant, mut foreign, mut unmarked] =

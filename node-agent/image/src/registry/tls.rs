@@ -14,7 +14,7 @@ use super::endpoint::Endpoint;
 use crate::{Config, LoginSharing};
 
 /// The certificate files for one registry or mirror.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct TlsFiles {
     authorities: Vec<PathBuf>,
     /// The client certificate and its key.
