@@ -177,6 +177,8 @@ impl Paths {
                 .with_context(|| format!("create {dir:?}"))?;
             // Another user may have created the directory since the check.
             check_owner(dir)?;
+            skiff_support::inheritance::clear(dir)
+                .with_context(|| format!("remove the default ACL and the setgid bit of {dir:?}"))?;
         }
         // Whoever can read the data directory can hold the cluster's lock. Some file systems have no modes.
         let data = self

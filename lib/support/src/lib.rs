@@ -7,6 +7,7 @@
 //! - [`boolean`] parses Go's booleans.
 //! - [`duration`] parses Go's durations.
 //! - [`error_chain`] prints and inspects the causes of an error.
+//! - [`inheritance`] stops a directory from passing its ACL and group on.
 //! - [`mod@remedy`] renders the commands that messages advise.
 //! - [`temporary`] creates temporary files, and removes those of killed processes.
 
@@ -17,6 +18,7 @@ pub mod backoff;
 pub mod boolean;
 pub mod duration;
 pub mod error_chain;
+pub mod inheritance;
 pub mod remedy;
 pub mod temporary;
 pub mod versioned;

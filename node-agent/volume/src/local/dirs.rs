@@ -66,6 +66,10 @@ impl Store {
         if !self.has_marked(dir)? {
             return Err(StoreError::Shared(dir.to_owned()));
         }
+        // The directory may be another user's, and is usable all the same.
+        if let Err(error) = skiff_support::inheritance::clear(dir) {
+            tracing::warn!(?dir, %error, "volumes inherit the default ACL or the group of their directory");
+        }
         Ok(())
     }
 
