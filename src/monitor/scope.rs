@@ -32,7 +32,10 @@ const SCOPE: [&str; 6] = [
 const ENTERED: &str = "SKIFF_AGENT_SCOPE";
 /// systemd before 253 does not support this property for scopes, and leaves them alone; without it, later
 /// versions would stop every pod after the first OOM kill.
-const OOM_POLICY: [&str; 2] = ["-p", "OOMPolicy=continue"];
+const OOM_POLICY: &str = "--property=OOMPolicy=continue";
+/// systemd before 254 lacks this option, and does not need it; without it, 258 would replace `$$` and
+/// `${NAME}` in the program's arguments.
+const LITERAL_ARGUMENTS: &str = "--expand-environment=no";
 /// Timeout for the service manager's response.
 const MANAGER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -50,7 +53,7 @@ pub fn manager() -> Option<PathBuf> {
 pub fn command(program: &Path) -> Command {
     let own = || {
         manager()?;
-        [&OOM_POLICY[..], &[]]
+        [&[OOM_POLICY, LITERAL_ARGUMENTS][..], &[OOM_POLICY], &[]]
             .into_iter()
             .find(|more| can_create_scope(more))
     };
