@@ -85,6 +85,10 @@ pub(crate) struct Balancer {
     affinity: Option<Duration>,
     preferences: HashMap<IpAddr, Preference>,
     sweep_at: usize,
+    /// The backends in the kernel's round robin by their IP address, each with its number of turns.
+    turns_by_ip: HashMap<IpAddr, (SocketAddr, u32)>,
+    /// The turns that the kernel leaves to the proxy.
+    proxy_turns: u32,
 }
 
 impl Balancer {
@@ -153,7 +157,8 @@ impl Balancer {
         if !self.admits(client) {
             return None;
         }
-        let chosen = match self.preferred(client, tried, now) {
+        let preferred = self.preferred(client, tried, now);
+        let chosen = match preferred.or_else(|| self.own_turn(asking, tried, now, random)) {
             Some(index) => index,
             None => self.choose(asking.inside, tried, now, random)?,
         };
@@ -186,6 +191,27 @@ impl Balancer {
         self.candidates
             .iter()
             .position(|known| known.load.address == preference.backend)
+    }
+
+    /// Returns the client itself, with the probability that the connection came on its own turn. The kernel
+    /// cannot translate a backend to itself, and leaves those turns to the proxy too.
+    fn own_turn(
+        &self,
+        asking: Requester,
+        tried: &[SocketAddr],
+        now: Instant,
+        random: &mut impl Rng,
+    ) -> Option<usize> {
+        if !asking.inside || !tried.is_empty() {
+            return None;
+        }
+        let &(address, turns) = self.turns_by_ip.get(&asking.client)?;
+        if !random.random_ratio(turns, turns + self.proxy_turns) {
+            return None;
+        }
+        self.candidates
+            .iter()
+            .position(|known| known.load.address == address && !known.terminating && !known.pauses(now))
     }
 
     /// Takes the best non-empty class of backends (ready, then those with turns, paused, terminating), and

@@ -356,3 +356,39 @@ fn a_backend_that_resets_what_it_takes_is_passed_over_until_it_answers() {
         "the count begins again"
     );
 }
+
+#[test]
+fn both_paths_together_are_even_for_every_kind_of_client() {
+    const ROUNDS: u32 = 600;
+    let mut random = StdRng::seed_from_u64(9);
+    let now = Instant::now();
+    let ip = |last: u8| backend(last).address.ip();
+    for (count, local) in (1..=4_u8).flat_map(|count| (0..=count).map(move |local| (count, local))) {
+        // The first backends are on this node. The last client is no backend.
+        for client in (1..=local).chain([99]).map(ip) {
+            let mut balancer = balancer(count, None);
+            let (turns, _) = balancer.turns(Protocol::Tcp, now, |at| at <= ip(local), &HashMap::new());
+            let translated = turns
+                .backends
+                .iter()
+                .map(|backend| Some(IpAddr::V4(*backend.ip())));
+            let proxy_turns = if local == 0 { count.into() } else { turns.others };
+            let slots = Vec::from_iter(translated.chain((0..proxy_turns).map(|_| None)));
+            let mut given: HashMap<IpAddr, u32> = HashMap::new();
+            for slot in (0..ROUNDS).flat_map(|_| &slots) {
+                let chosen = slot.filter(|backend| *backend != client).unwrap_or_else(|| {
+                    let asking = Requester { client, inside: true };
+                    let load = balancer.pick(asking, &[], now, &mut random).unwrap();
+                    load.finished();
+                    load.address.ip()
+                });
+                *given.entry(chosen).or_default() += 1;
+            }
+            let is_even = given.values().all(|one| one.abs_diff(ROUNDS) * 8 <= ROUNDS);
+            assert!(
+                given.len() == usize::from(count) && is_even,
+                "{client}, {local} local: {given:?}"
+            );
+        }
+    }
+}

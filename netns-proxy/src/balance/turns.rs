@@ -75,6 +75,10 @@ impl Balancer {
         turns.backends = each
             .flat_map(|(backend, share)| std::iter::repeat_n(*backend, share))
             .collect();
+        self.proxy_turns = turns.others;
+        let each = turns.backends.chunk_by(|one, other| one == other);
+        let each = each.map(|own| (SocketAddr::V4(own[0]), own.len() as u32));
+        self.turns_by_ip = each.map(|own| (own.0.ip(), own)).collect();
         (turns, until)
     }
 }
