@@ -47,6 +47,7 @@ use crate::{
 
 /// The longest wait for a pod's probes, container starts and other pauses.
 const TURN_TIMEOUT: Duration = Duration::from_secs(60);
+const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 impl Pods {
     /// Checks that these pods support a method, without pausing them.
@@ -73,6 +74,10 @@ impl Pods {
         method: Quiesce,
         limit: Duration,
     ) -> Result<Paused, QuiesceError> {
+        for uid in pod_uids {
+            let removed = timeout(TURN_TIMEOUT, self.outwait_removal(uid)).await;
+            removed.map_err(|_| Cause::Changing.of(uid))?;
+        }
         let mut rested = Vec::new();
         let mut turns = Vec::new();
         // The rests of all pods are awaited first, because this wait holds up no probe.
@@ -98,6 +103,15 @@ impl Pods {
         });
         let pods = try_join_all(pausing).await?;
         Ok(Paused { guard, pods })
+    }
+
+    /// Waits while a pod's sandbox is being removed. Such a pod cannot be paused, and afterwards needs no
+    /// pause. This polls, because the worker of a deleted pod ends without publishing its last state.
+    async fn outwait_removal(&self, uid: &str) {
+        let is_removing = |state: Arc<PodState>| matches!(state.view.read().sandbox, Sandbox::Removing);
+        while self.state(uid).is_some_and(is_removing) {
+            sleep(REMOVAL_POLL_INTERVAL).await;
+        }
     }
 
     /// Returns the pods in the order of their UIDs, which is the order of locking.
