@@ -157,8 +157,9 @@ impl Starter<'_> {
             }
         }
         if has_quorum {
-            self.wait_for_servers(launches)?;
-            running.iter().try_for_each(|node| self.wait_for_running(node))?;
+            // A server that is cut off cannot become ready.
+            running.retain(|node| self.state.topology.serving().contains(&node.id.0));
+            self.wait_for_servers(launches, running)?;
         }
         for node in workers.iter().chain(&newcomers) {
             if !self.has_joined(node) {
@@ -175,7 +176,7 @@ impl Starter<'_> {
             }
             let launch = self.launch(node)?;
             if self.is_server(node.id) {
-                self.wait_for_servers(Vec::from_iter(launch.map(|launch| (node.id, launch))))?;
+                self.wait_for_servers(Vec::from_iter(launch.map(|launch| (node.id, launch))), Vec::new())?;
             }
         }
         let serving = self.state.topology.serving();
@@ -264,10 +265,10 @@ impl Starter<'_> {
         Some(first.with_file_name(node.id.to_string()))
     }
 
-    /// Waits for the reports of new monitors in the order of their arrival. A server may never become ready,
+    /// Waits for the reports of new and running monitors as they arrive. A server may never become ready,
     /// because one that has failed is missing from its quorum.
-    fn wait_for_servers(&self, mut launches: Vec<(NodeId, Launch)>) -> Result<()> {
-        while !launches.is_empty() {
+    fn wait_for_servers(&self, mut launches: Vec<(NodeId, Launch)>, mut running: Vec<&Node>) -> Result<()> {
+        while !launches.is_empty() || !running.is_empty() {
             let is_due = |(_, launch): &(NodeId, Launch)| {
                 launch.has_reported(POLL_INTERVAL) || self.remaining().is_zero()
             };
@@ -276,17 +277,17 @@ impl Starter<'_> {
                 let waited = launch.wait(Some(self.remaining()));
                 waited.with_context(|| format!("start {id}"))?;
             }
+            let has_reported =
+                |node: &&Node| monitor::launch::has_reported(&node.paths) || self.remaining().is_zero();
+            if let Some(index) = running.iter().position(has_reported) {
+                let node = running.remove(index);
+                let waited = monitor::launch::wait_for_running(&node.paths, self.remaining());
+                waited.with_context(|| format!("start {}", node.id))?;
+            } else if launches.is_empty() && !running.is_empty() {
+                std::thread::sleep(POLL_INTERVAL);
+            }
         }
         Ok(())
-    }
-
-    fn wait_for_running(&self, node: &Node) -> Result<()> {
-        // A server that is cut off cannot become ready.
-        if !self.state.topology.serving().contains(&node.id.0) {
-            return Ok(());
-        }
-        let waited = monitor::launch::wait_for_running(&node.paths, self.remaining());
-        waited.with_context(|| format!("start {}", node.id))
     }
 
     /// Joins a worker again if its certificate is not of this cluster, as after the restore of another
