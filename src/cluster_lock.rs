@@ -5,6 +5,7 @@
 //! still leads to the directory that it has locked.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, DirBuilder, File, TryLockError},
     io::{self, ErrorKind},
     os::{
@@ -150,10 +151,14 @@ fn is_at(dir: &File, path: &Path) -> io::Result<bool> {
 /// Returns the line that tells the user which commands hold the lock, so that one that hangs can be ended.
 fn waiting_message(dir: &File) -> String {
     // A holder is left unnamed if it has just exited, or is in another PID namespace.
-    let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
-    let pids = dir
-        .metadata()
-        .map_or(Vec::new(), |dir| holders(&locks, dir.dev(), dir.ino()));
+    let look = |_| {
+        let locks = fs::read_to_string("/proc/locks").ok()?;
+        let dir = dir.metadata().ok()?;
+        let pids = BTreeSet::from_iter(holders(&locks, dir.dev(), dir.ino()));
+        (!pids.is_empty()).then_some(pids)
+    };
+    // The table is no snapshot: any lock that is released or taken during the read skips or repeats a line.
+    let pids = (0..5).find_map(look).unwrap_or_default();
     let describe = |pid: &u32| {
         let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let command = printable(&command_name(&String::from_utf8_lossy(&line)));
