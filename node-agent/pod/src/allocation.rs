@@ -3,7 +3,11 @@
 //! The manager admits and releases pods in the order of its watch, and a worker resizes before it reports. So
 //! whatever the scheduler saw as free when it bound a pod is free here when that pod arrives.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
 
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
@@ -57,6 +61,33 @@ impl HostPort {
 struct Allocation {
     requests: Amounts,
     ports: Vec<HostPort>,
+    deferred: Option<DeferredResize>,
+}
+
+/// A resize that waits for resources.
+#[derive(Debug)]
+struct DeferredResize {
+    rank: Rank,
+    requests: Amounts,
+}
+
+/// The kubelet's order of resizes. The lowest gets free resources first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    priority: Reverse<i32>,
+    is_guaranteed: Reverse<bool>,
+    since: Instant,
+}
+
+impl Rank {
+    fn new(pod: &Pod, since: Instant) -> Self {
+        let class = pod.status.as_ref().and_then(|status| status.qos_class.as_deref());
+        Self {
+            priority: Reverse(pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)),
+            is_guaranteed: Reverse(class == Some("Guaranteed")),
+            since,
+        }
+    }
 }
 
 impl Allocation {
@@ -89,12 +120,13 @@ impl Allocation {
         Self {
             requests: requests.chain([("pods".to_owned(), 1)]).collect(),
             ports: ports.collect(),
+            deferred: None,
         }
     }
+}
 
-    fn request(&self, name: &str) -> i64 {
-        self.requests.get(name).copied().unwrap_or(0)
-    }
+fn amount(amounts: &Amounts, name: &str) -> i64 {
+    amounts.get(name).copied().unwrap_or(0)
 }
 
 /// The allocations of this node's pods, by uid.
@@ -117,25 +149,43 @@ impl Allocations {
     pub fn admit(&self, pod: &Pod, allocatable: &Amounts) -> Result<(), Conflict> {
         let mut pods = self.pods.lock();
         let wanted = Allocation::of(pod);
-        check_growth(&pods, None, &wanted, allocatable)?;
+        let used = total_requests(&pods, allocatable);
+        check_growth(&used, &Amounts::new(), &wanted.requests, allocatable)?;
         let mut taken = pods.values().flat_map(|other| &other.ports);
         if taken.any(|taken| wanted.ports.iter().any(|port| port.overlaps(taken))) {
             return Err(Conflict::HostPort);
+        }
+        // A deferred resize may no longer fit, and then another need not leave room for it.
+        if pods.values().any(|other| other.deferred.is_some()) {
+            self.freed.send_replace(());
         }
         pods.insert(pod::uid(pod).to_owned(), wanted);
         Ok(())
     }
 
-    /// Changes a pod's allocation to its current requests if they fit. A released pod stays released.
+    /// Changes a pod's allocation to its current requests if they fit beside the deferred resizes that rank
+    /// before it. Otherwise defers the resize, unless it exceeds the node. A released pod stays released.
     pub fn resize(&self, pod: &Pod, allocatable: &Amounts) -> Result<(), Conflict> {
         let mut pods = self.pods.lock();
         let wanted = Allocation::of(pod);
-        let Some(before) = pods.get(pod::uid(pod)) else {
+        let Some(own) = pods.get_mut(pod::uid(pod)) else {
             return Ok(());
         };
+        let earlier = own.deferred.take();
+        let held = own.requests.clone();
+        let rank = Rank::new(
+            pod,
+            earlier
+                .as_ref()
+                .map_or_else(Instant::now, |earlier| earlier.rank.since),
+        );
+        // The other deferred resizes may have left room for the earlier one.
+        if earlier.is_some_and(|earlier| earlier.requests != wanted.requests) {
+            self.freed.send_replace(());
+        }
         for (name, &capacity) in allocatable {
-            let requested = wanted.request(name);
-            if requested > capacity.max(before.request(name)) {
+            let requested = amount(&wanted.requests, name);
+            if requested > capacity.max(amount(&held, name)) {
                 let name = name.clone();
                 return Err(Conflict::Capacity {
                     name,
@@ -144,10 +194,30 @@ impl Allocations {
                 });
             }
         }
-        check_growth(&pods, Some(before), &wanted, allocatable)?;
+        let used = used_before(&pods, rank, allocatable);
+        if let Err(conflict) = check_growth(&used, &held, &wanted.requests, allocatable) {
+            let requests = wanted.requests;
+            if let Some(own) = pods.get_mut(pod::uid(pod)) {
+                own.deferred = Some(DeferredResize { rank, requests });
+            }
+            return Err(conflict);
+        }
         pods.insert(pod::uid(pod).to_owned(), wanted);
         self.freed.send_replace(());
         Ok(())
+    }
+
+    /// Forgets a pod's deferred resize, so that others no longer leave room for it.
+    pub fn withdraw_resize(&self, uid: &str) {
+        if self
+            .pods
+            .lock()
+            .get_mut(uid)
+            .and_then(|own| own.deferred.take())
+            .is_some()
+        {
+            self.freed.send_replace(());
+        }
     }
 
     /// Frees everything that a pod holds.
@@ -163,25 +233,54 @@ impl Allocations {
     }
 }
 
-/// Checks the requests that exceed those of `before`, which is one of `pods`. Shrinking works on an
+/// Sums the pods' requests of each allocatable resource.
+fn total_requests(pods: &BTreeMap<String, Allocation>, allocatable: &Amounts) -> Amounts {
+    let total = |name| {
+        pods.values()
+            .map(|one| amount(&one.requests, name))
+            .fold(0, i64::saturating_add)
+    };
+    allocatable
+        .keys()
+        .map(|name| (name.clone(), total(name)))
+        .collect()
+}
+
+/// Returns what is in use once the deferred resizes before `rank` have been granted, as far as they fit.
+fn used_before(pods: &BTreeMap<String, Allocation>, rank: Rank, allocatable: &Amounts) -> Amounts {
+    let mut used = total_requests(pods, allocatable);
+    let deferred = pods
+        .values()
+        .filter_map(|one| Some((one.deferred.as_ref()?, &one.requests)));
+    let mut ahead = Vec::from_iter(deferred.filter(|(resize, _)| resize.rank < rank));
+    ahead.sort_by_key(|(resize, _)| resize.rank);
+    for (resize, held) in ahead {
+        if check_growth(&used, held, &resize.requests, allocatable).is_ok() {
+            // What such a resize gives back is not free until it has been granted.
+            for (name, used) in &mut used {
+                let growth = amount(&resize.requests, name).saturating_sub(amount(held, name));
+                *used = used.saturating_add(growth.max(0));
+            }
+        }
+    }
+    used
+}
+
+/// Checks the requests that exceed those `held`, which are part of `used`. Shrinking works on an
 /// overcommitted node too.
 fn check_growth(
-    pods: &BTreeMap<String, Allocation>,
-    before: Option<&Allocation>,
-    wanted: &Allocation,
+    used: &Amounts,
+    held: &Amounts,
+    wanted: &Amounts,
     allocatable: &Amounts,
 ) -> Result<(), Conflict> {
     for (name, &capacity) in allocatable {
-        let requested = wanted.request(name);
-        let held = before.map_or(0, |before| before.request(name));
+        let requested = amount(wanted, name);
+        let held = amount(held, name);
         if requested <= held {
             continue;
         }
-        let used = pods
-            .values()
-            .map(|one| one.request(name))
-            .fold(0, i64::saturating_add)
-            - held;
+        let used = amount(used, name) - held;
         if used.saturating_add(requested) > capacity {
             let name = name.clone();
             return Err(Conflict::Resource {
@@ -273,6 +372,40 @@ mod tests {
         assert_eq!(admit("c", "UDP", ""), Ok(()));
         assert_eq!(admit("d", "TCP", "0.0.0.0"), Err(Conflict::HostPort));
         assert_eq!(admit("d", "UDP", "127.0.0.1"), Err(Conflict::HostPort));
+    }
+
+    #[test]
+    fn deferred_resizes_are_granted_by_priority_class_and_age_whichever_asks_first() {
+        let order = ["important", "guaranteed", "early", "late"];
+        let sized = |uid: &str, cpu: &str| {
+            let mut pod = requesting(uid, json!({"cpu": cpu}));
+            pod.spec.as_mut().unwrap().priority = Some(i32::from(uid == "important"));
+            let class = if uid == "guaranteed" {
+                "Guaranteed"
+            } else {
+                "Burstable"
+            };
+            pod.status.get_or_insert_default().qos_class = Some(class.to_owned());
+            pod
+        };
+        let allocatable = Amounts::from([("cpu".to_owned(), 2000)]);
+        for first in 0..order.len() {
+            let all = Allocations::default();
+            let grow = |uid: &str| all.resize(&sized(uid, "1500m"), &allocatable).is_ok();
+            all.restore(&sized("large", "1500m"));
+            for uid in ["early", "guaranteed", "important", "late"] {
+                all.restore(&sized(uid, "100m"));
+                assert!(!grow(uid));
+            }
+            let mut leaving = "large";
+            for (done, next) in order.into_iter().enumerate() {
+                all.release(leaving);
+                let waiting = &order[done..];
+                let asking = waiting.iter().cycle().skip(first).take(waiting.len());
+                assert_eq!(Vec::from_iter(asking.filter(|uid| grow(uid))), [&next]);
+                leaving = next;
+            }
+        }
     }
 
     #[test]

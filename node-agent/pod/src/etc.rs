@@ -68,14 +68,13 @@ fn short_name(pod: &Pod) -> String {
     name.trim_end_matches(['-', '.']).to_owned()
 }
 
-/// `host.subdomain.namespace.svc.domain` of a pod with a subdomain.
+/// `host.subdomain.namespace.svc.domain` of a pod with a subdomain. A `hostnameOverride` is the whole name.
 fn full_name(pod: &Pod, short: &str, cluster_domain: &str) -> Option<String> {
-    let subdomain = pod
-        .spec
-        .as_ref()?
-        .subdomain
-        .as_deref()
-        .filter(|name| !name.is_empty())?;
+    let spec = pod.spec.as_ref()?;
+    if spec.hostname_override.is_some() {
+        return None;
+    }
+    let subdomain = spec.subdomain.as_deref().filter(|name| !name.is_empty())?;
     Some(format!(
         "{short}.{subdomain}.{}.svc.{cluster_domain}",
         namespace(pod)
@@ -398,6 +397,13 @@ mod tests {
             resolv_conf(&pod(wanted), &cluster()),
             "search a.b\nnameserver 192.0.2.1\noptions ndots:2\n"
         );
+    }
+
+    #[test]
+    fn an_overridden_hostname_gets_no_subdomain() {
+        let pod = pod(json!({"containers": [], "subdomain": "web", "hostnameOverride": "own.test"}));
+        let text = hosts(&pod, Some("10.1.0.5".parse().unwrap()), &cluster());
+        assert!(text.contains("10.1.0.5\town.test\n"), "{text}");
     }
 
     #[test]

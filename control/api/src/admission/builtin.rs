@@ -170,7 +170,7 @@ pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Ve
         warnings = security::check(attributes, object)?;
     }
     if storage.runs(Plugin::PodResizeValidator) {
-        warnings.extend(super::pod_resize::warning(attributes, object)?);
+        super::pod_resize::check(attributes, object)?;
     }
     warnings.extend(own_warnings);
     Ok(warnings)

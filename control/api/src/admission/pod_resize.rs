@@ -1,5 +1,4 @@
-//! Warns of a resize that the pod's node could never grant. Kubernetes' `PodResizeValidator` refuses it, but
-//! earlier releases of skiff accepted it, and the node marks it `Infeasible`.
+//! `PodResizeValidator`: refuses a resize that the pod's node could never grant.
 
 use serde_json::Value;
 use skiff_protocol::pod_resources::Amount as _;
@@ -11,31 +10,37 @@ use skiff_resources::{
 };
 
 use super::attributes::{Attributes, Operation};
-use crate::status::Status;
+use crate::status::{Cause, Status};
 
-/// Returns a warning if the new requests of a bound pod exceed the allocatable CPU or memory of its node.
-pub(super) fn warning(attributes: &Attributes<'_>, new: &Value) -> Result<Option<String>, Status> {
+/// Refuses new requests of a bound pod that exceed the allocatable CPU or memory of its node.
+pub(super) fn check(attributes: &Attributes<'_>, new: &Value) -> Result<(), Status> {
     let is_resize = attributes.operation == Operation::Update(Part::Other("resize"));
     let Some(old) = attributes.old.filter(|_| is_resize) else {
-        return Ok(None);
+        return Ok(());
     };
     let wanted = requests(&new["spec"]);
     if wanted == requests(&old["spec"]) {
-        return Ok(None);
+        return Ok(());
     }
     let name = text(old, "spec.nodeName");
     let Some(node) = attributes.storage.try_peek("", "nodes", "", name)? else {
-        return Ok(None);
+        return Ok(());
     };
     let excesses = excesses(&wanted, &amounts(get(&node, "status.allocatable")));
     if excesses.is_empty() {
-        return Ok(None);
+        return Ok(());
     }
-    Ok(Some(format!(
-        "node {name} does not have enough allocatable resources ({}), so the pod keeps what it has; ask for \
-         less, or replace the pod",
+    let why = format!(
+        "node didn't have enough allocatable resources: {}",
         excesses.join("; ")
-    )))
+    );
+    let mut refusal = attributes.forbidden(new, &why);
+    // Autoscalers replace the pod when they see this cause.
+    refusal.details.get_or_insert_default().causes.push(Cause {
+        reason: "NodeCapacity".to_owned(),
+        ..Cause::default()
+    });
+    Err(refusal)
 }
 
 fn requests(spec: &Value) -> Amounts {

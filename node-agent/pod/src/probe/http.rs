@@ -36,7 +36,7 @@ pub(crate) enum Caller {
     Lifecycle,
 }
 
-/// Sends the request and returns the last status code. Follows redirects to the same host, on any port; a
+/// Sends the request and returns the last response. Follows redirects to the same host, on any port; a
 /// redirect to another host is returned as it is.
 pub(crate) async fn request(
     client: &Client,
@@ -44,7 +44,7 @@ pub(crate) async fn request(
     action: &HTTPGetAction,
     caller: Caller,
     timeout: Duration,
-) -> Result<u16, ProbeFailure> {
+) -> Result<Response<Bytes>, ProbeFailure> {
     let invalid = |error: ActionError| ProbeFailure::Failed(chain(&error));
     let mut url = url(endpoint, action).map_err(invalid)?;
     let mut headers = headers(action, caller).map_err(invalid)?;
@@ -55,7 +55,7 @@ pub(crate) async fn request(
             let status = answer.status().as_u16();
             let location = answer.headers().get(LOCATION);
             let Some(location) = location.filter(|_| matches!(status, 301..=303 | 307 | 308)) else {
-                return Ok(status);
+                return Ok(answer);
             };
             let location = String::from_utf8_lossy(location.as_bytes());
             let next = url.join(&location);
@@ -63,7 +63,7 @@ pub(crate) async fn request(
                 ProbeFailure::Failed(format!("failed to parse Location header {location:?}: {error}"))
             })?;
             if next.host() != url.host() {
-                return Ok(status);
+                return Ok(answer);
             }
             // The probe's own `Host` header applies only to relative redirects.
             if Url::parse(&location).is_ok() {
@@ -122,14 +122,14 @@ fn headers(action: &HTTPGetAction, caller: Caller) -> Result<HeaderMap, ActionEr
     Ok(headers)
 }
 
-/// Sends one request on a new connection to the host of `endpoint`, and returns the answer without its body.
+/// Sends one request on a new connection to the host of `endpoint`.
 async fn exchange(
     client: &Client,
     endpoint: &Endpoint,
     url: &Url,
     headers: &HeaderMap,
     http2: bool,
-) -> Result<Response<()>, ProbeFailure> {
+) -> Result<Response<Bytes>, ProbeFailure> {
     let Some(port) = url.port_or_known_default() else {
         return Err(ProbeFailure::Failed(format!(
             "unsupported protocol scheme {:?}",
@@ -175,10 +175,10 @@ async fn exchange(
 
 /// Reads the body, so that the server does not log a broken connection. The status decides the probe, so a
 /// failure here does not.
-async fn drain(answer: Response<Incoming>) -> Response<()> {
+async fn drain(answer: Response<Incoming>) -> Response<Bytes> {
     let (head, body) = answer.into_parts();
-    let _ = skiff_http::read_body(body, MAX_OUTPUT_BYTES).await;
-    Response::from_parts(head, ())
+    let body = skiff_http::read_body(body, MAX_OUTPUT_BYTES).await;
+    Response::from_parts(head, body.map(Bytes::from).unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -270,6 +270,7 @@ mod tests {
             Duration::from_secs(60),
         )
         .await
+        .map(|answer| answer.status().as_u16())
     }
 
     #[tokio::test]

@@ -235,12 +235,12 @@ async fn run(target: &Target, probe: &Probe, timeout: Duration) -> Result<(), Pr
     };
     if let Some(action) = &probe.http_get {
         let endpoint = endpoint(&action.host, &action.port)?;
-        let answer = request(&client, &endpoint, action, Caller::Probe, timeout).await;
-        return match answer? {
+        let answer = request(&client, &endpoint, action, Caller::Probe, timeout).await?;
+        return match answer.status().as_u16() {
             200..300 => Ok(()),
-            status @ 300..400 => {
-                let text =
-                    format!("Probe terminated redirects with status code {status}, and counts as a success");
+            300..400 => {
+                let body = String::from_utf8_lossy(answer.body());
+                let text = format!("Probe terminated redirects, Response body: {body}");
                 let field = Some(pod::field_path(&target.container, &target.pod));
                 target
                     .context

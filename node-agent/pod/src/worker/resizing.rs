@@ -47,6 +47,9 @@ impl Worker {
             return;
         };
         if cgroup::swap::forbids_resize(&self.context.config.cgroups, &before, &self.pod) {
+            self.context
+                .allocations
+                .withdraw_resize(skiff_pod_spec::pod::uid(&self.pod));
             self.hold_resize(
                 &before,
                 "Infeasible",

@@ -111,12 +111,7 @@ fn a_running_container_gets_what_it_asks_for_now(cluster: &Cluster) -> Result<()
         .succeeds()?;
 
     // More than the node has.
-    resize(&ns, "5000", "96Mi")?;
-    let refused = |pod: &Pod| condition(pod, "PodResizePending").as_deref() == Some("Infeasible");
-    let pod = ns.wait_pod("p", "to be refused", refused)?;
-    let status = container_status(&pod, "main").context("its status")?;
-    let kept = serde_json::to_string(&(&status.resources, &status.allocated_resources))?;
-    has(&kept, &["\"cpu\":\"300m\""])?;
+    is_beyond_the_node(resize(&ns, "5000", "96Mi"))?;
     enforced(&ns, 30_000, 96 << 20)?;
     resize(&ns, "250m", "96Mi")?;
     same(given(&ns, "250m", "96Mi")?, 1)?;
@@ -191,18 +186,26 @@ fn a_resize_waits_for_room_and_for_memory_across_an_agent_restart(user: User) ->
     same(given(&ns, "400m", "56Mi")?, 0)
 }
 
+fn is_beyond_the_node<T>(resized: Result<T>) -> Result<()> {
+    let refusal = resized.err().context("the resize was accepted")?;
+    has(
+        &format!("{refusal:#}"),
+        &["node didn't have enough allocatable resources"],
+    )
+}
+
 fn containers_follow_a_resize_of_their_pod(cluster: &Cluster) -> Result<()> {
     let ns = cluster.namespace()?;
     let image = cluster.image("v1")?;
     let whole = |cpu: &str, memory: &str| guaranteed("", cpu, memory)["resources"].clone();
     let ask = |cpu: &str, memory: &str| patch(&ns, json!({"resources": whole(cpu, memory)}));
-    let wait_for = |cpu: &str, memory: &str, pending: Option<&str>| {
+    let wait_for = |cpu: &str, memory: &str| {
         let wanted = whole(cpu, memory);
         ns.wait_pod("p", &format!("to have {wanted}"), |pod| {
             let status = json!(pod.status);
             status["resources"] == wanted
                 && status["allocatedResources"] == wanted["requests"]
-                && condition(pod, "PodResizePending").as_deref() == pending
+                && condition(pod, "PodResizePending").is_none()
                 && condition(pod, "PodResizeInProgress").is_none()
         })
     };
@@ -216,14 +219,13 @@ fn containers_follow_a_resize_of_their_pod(cluster: &Cluster) -> Result<()> {
     enforced(&ns, 20_000, 64 << 20)?;
 
     ask("150m", "96Mi")?;
-    wait_for("150m", "96Mi", None)?;
+    wait_for("150m", "96Mi")?;
     enforced(&ns, 15_000, 96 << 20)?;
     // The pod's own cgroup has grown too.
     ns.kubectl("exec p -- busybox dd if=/dev/zero of=/dev/null bs=72M count=1")
         .succeeds()?;
 
-    ask("5000", "96Mi")?;
-    wait_for("150m", "96Mi", Some("Infeasible"))?;
+    is_beyond_the_node(ask("5000", "96Mi"))?;
     enforced(&ns, 15_000, 96 << 20)?;
 
     // Each container fits into the new limit, but both together do not.
@@ -237,7 +239,7 @@ fn containers_follow_a_resize_of_their_pod(cluster: &Cluster) -> Result<()> {
         condition(pod, "PodResizeInProgress").as_deref() == Some("Error")
     })?;
     ask("300m", "80Mi")?;
-    let resized = wait_for("300m", "80Mi", None)?;
+    let resized = wait_for("300m", "80Mi")?;
     for name in ["main", "other"] {
         same(
             container_status(&resized, name)

@@ -8,7 +8,7 @@ use crate::support::Cluster;
 const PATCH: &str = "strategic-merge-patch+json";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_resize_beyond_the_node_gets_a_warning() -> anyhow::Result<()> {
+async fn a_resize_beyond_the_node_is_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let admin = cluster.admin()?;
     service_account(&admin).await?;
@@ -23,11 +23,13 @@ async fn a_resize_beyond_the_node_gets_a_warning() -> anyhow::Result<()> {
     let fitting = admin.patch(&path, PATCH, &to("2")).await?;
     assert_eq!((fitting.code, fitting.warnings().as_str()), (200, ""));
     let beyond = admin.patch(&path, PATCH, &to("2001m")).await?;
-    assert_eq!(beyond.code, 200);
-    let warnings = beyond.warnings();
+    assert_eq!(beyond.code, 403);
+    let status = beyond.json();
+    assert_eq!(status["details"]["causes"][0]["reason"], "NodeCapacity");
+    let message = status["message"].as_str().unwrap_or_default();
     assert!(
-        warnings.contains("cpu, requested: 2001, allocatable: 2000"),
-        "{warnings}"
+        message.ends_with("cpu, requested: 2001, allocatable: 2000"),
+        "{message}"
     );
     cluster.stop().await;
     Ok(())
