@@ -206,7 +206,7 @@ const KUBE_SYSTEM_ROLES: Roles = &[
     ),
 ];
 
-/// RoleBindings in kube-system: name, role and users.
+/// RoleBindings in kube-system: name, role and subjects.
 const KUBE_SYSTEM_BINDINGS: &[(&str, &str, &[&str])] = &[
     (
         "system::extension-apiserver-authentication-reader",
@@ -216,12 +216,16 @@ const KUBE_SYSTEM_BINDINGS: &[(&str, &str, &[&str])] = &[
     (
         "system::leader-locking-kube-controller-manager",
         "system::leader-locking-kube-controller-manager",
-        &["system:kube-controller-manager"],
+        &[
+            "system:kube-controller-manager",
+            "ServiceAccount/kube-controller-manager",
+            "ServiceAccount/leader-election-controller",
+        ],
     ),
     (
         "system::leader-locking-kube-scheduler",
         "system::leader-locking-kube-scheduler",
-        &["system:kube-scheduler"],
+        &["system:kube-scheduler", "ServiceAccount/kube-scheduler"],
     ),
 ];
 
@@ -250,10 +254,10 @@ pub(super) fn objects() -> Vec<Value> {
     for (name, rules) in KUBE_SYSTEM_ROLES {
         objects.push(role("Role", "kube-system", name, rules));
     }
-    for (name, role, users) in KUBE_SYSTEM_BINDINGS {
+    for (name, role, subjects) in KUBE_SYSTEM_BINDINGS {
         let mut binding = object("RoleBinding", "kube-system", name);
         binding["roleRef"] = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": role});
-        binding["subjects"] = users.iter().copied().map(subject).collect();
+        binding["subjects"] = subjects.iter().copied().map(subject).collect();
         objects.push(binding);
     }
     objects

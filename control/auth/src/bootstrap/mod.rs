@@ -275,6 +275,7 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
             "create delete R patch update @ core : pods",
             "update @ core : pods/finalizers",
             "create R update @ core : persistentvolumeclaims",
+            "delete @ core : persistentvolumeclaims",
         ],
     ),
     (
@@ -303,6 +304,7 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
             "update @ batch : cronjobs/finalizers cronjobs/status",
             "create delete R patch update @ batch : jobs",
             "delete list @ core : pods",
+            "watch @ core : pods",
         ],
     ),
     ("ttl-after-finished-controller", &["delete R @ batch : jobs"]),
@@ -318,6 +320,8 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
             "list watch @ core : nodes",
             "R @ core : pods",
             "R @ storage.k8s.io : storageclasses",
+            "create delete @ core : persistentvolumes pods",
+            "watch @ core : events",
         ],
     ),
     (
@@ -334,7 +338,11 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
     ),
     (
         "pvc-protection-controller",
-        &["R update @ core : persistentvolumeclaims", "R @ core : pods"],
+        &[
+            "R update @ core : persistentvolumeclaims",
+            "R @ core : pods",
+            "update @ core : persistentvolumeclaims/status",
+        ],
     ),
     (
         "pv-protection-controller",
@@ -454,6 +462,7 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
             "delete R @ core : namespaces",
             "update @ core : namespaces/finalize namespaces/status",
             "delete deletecollection get list @ * : *",
+            "watch @ * : *",
         ],
     ),
     ("service-account-controller", &["create @ core : serviceaccounts"]),
@@ -471,6 +480,10 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
             "update @ certificates.k8s.io : certificatesigningrequests/status",
             "sign @ certificates.k8s.io : signers = kubernetes.io/kube-apiserver-client \
              kubernetes.io/kube-apiserver-client-kubelet kubernetes.io/kubelet-serving",
+            "approve @ certificates.k8s.io : signers = kubernetes.io/kube-apiserver-client-kubelet",
+            "sign @ certificates.k8s.io : signers = kubernetes.io/legacy-unknown",
+            "update @ certificates.k8s.io : certificatesigningrequests/approval",
+            "create @ authorization.k8s.io : subjectaccessreviews",
         ],
     ),
     (
@@ -486,6 +499,9 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
             "patch update @ core : nodes/status",
             "patch update @ core : pods/status",
             "delete list @ core : pods",
+            "watch @ core : nodes",
+            "get watch @ core : pods",
+            "R @ coordination.k8s.io : leases",
         ],
     ),
     (
@@ -529,6 +545,7 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
             "delete list watch @ core : pods",
             "get list @ core : nodes",
             "patch @ core : pods/status",
+            "watch @ core : nodes",
         ],
     ),
 ];
