@@ -165,6 +165,7 @@ pub(crate) const TABLE: &[(&str, WarningLifetime, &str)] = &[
     ("VolumeRecoveryWaiting", Unchanged, "Save the manifest of the pod that the message names, delete the pod, and create it again."),
     ("VolumeRequestRefused VolumeRecoveryCancelled VolumeMoveCancelled VolumeFailoverCancelled VolumeFailingOver VolumeFailedOver", Once, "`skiff volume status {claim}` shows where the volume is now."),
     ("VolumeTransferFailed VolumeFillFailed VolumeCleanupFailed MoveFailed FillFailed CleanupFailed Surveying", Restated, "See `skiff volume status {claim}`, and check that the nodes run and have free space. The work is retried."),
+    ("OwnerRefInvalidNamespace", Once, "Remove the ownerReferences when you copy an object to another namespace."),
     ("SnapshotFailed", Once, "Remove the obstacle that the message names. The VolumeSnapshot has a status.error while the fault lasts."),
     ("SnapshotDeletePending", Once, "Start a pod that uses the claim which the message names, or delete that claim."),
     ("StandbyFailed StandbyStale StandbyMissing StandbyUnavailable", Restated, "Keep a second node ready, with free space for the copy."),

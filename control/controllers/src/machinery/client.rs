@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Map, Value, json, value::RawValue};
 
-use super::{Cached, Caches, Clock, Object, Recorder, Severity, resource_of, seconds};
+use super::{Cached, Caches, Clock, Object, Recorder, Severity, events::About, resource_of, seconds};
 use crate::{Api, ApiError, DeleteOptions, PatchKind, ResourceKind, ResourceName};
 
 /// A write or live read that failed, or an object that can't be read.
@@ -225,7 +225,13 @@ impl Client {
     }
 
     /// Records an event about an object.
-    pub fn event<T: Object>(&self, object: &T, kind: Severity, reason: &'static str, message: String) {
+    pub fn event<'a>(
+        &self,
+        object: impl Into<About<'a>>,
+        kind: Severity,
+        reason: &'static str,
+        message: String,
+    ) {
         self.recorder.record(self, object.into(), kind, reason, message);
     }
 

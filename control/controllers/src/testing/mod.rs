@@ -561,8 +561,18 @@ impl Api for MemoryApi {
     }
 
     /// Sleep is not modelled, because it depends on the real server's transactions and admission.
-    fn workload(&self, _: &str, _: &WorkloadRef) -> Option<Workload> {
-        None
+    fn workload(&self, namespace: &str, reference: &WorkloadRef) -> Option<Workload> {
+        let kinds = self.kinds();
+        let kind = kinds
+            .iter()
+            .find(|kind| kind.group == reference.group && kind.kind == reference.kind)?;
+        let path = path(leak(kind.name()), namespace, &reference.name);
+        let (_, object) = self.state.lock().objects.get(&path)?.clone();
+        (object["metadata"]["uid"] == reference.uid).then_some(Workload {
+            object,
+            replicas: None,
+            saved: None,
+        })
     }
 
     async fn commit_sleep(&self, _: &str, _: &Transition) -> Result<Vec<Arc<Value>>, ApiError> {

@@ -144,6 +144,8 @@ struct State {
     /// The owners whose deletion was seen, and whether each was namespaced. The API cannot be asked about an
     /// owner whose definition is gone too.
     deleted: HashMap<Uid, bool>,
+    /// The owners of any kind that were deleted and still have dependents.
+    removed: HashSet<Uid>,
 }
 
 impl Graph {
@@ -186,6 +188,11 @@ impl Graph {
     pub fn was_deleted(&self, owner: &Uid, dependent: &Entry) -> bool {
         let namespaced = self.state.lock().deleted.get(owner).copied();
         namespaced.is_some_and(|namespaced| !namespaced || dependent.kind.namespaced)
+    }
+
+    /// Whether this owner was deleted while it had dependents.
+    pub fn saw_deletion(&self, owner: &Uid) -> bool {
+        self.state.lock().removed.contains(owner)
     }
 
     /// Returns an object without its dependents.
@@ -388,7 +395,11 @@ impl Graph {
 
     fn note_deleted(&self, kind: &ResourceKind, uid: &str) {
         let mut state = self.state.lock();
-        if (kind.is_custom || kind.is_aggregated) && state.dependents.contains_key(uid) {
+        if !state.dependents.contains_key(uid) {
+            return;
+        }
+        state.removed.insert(Uid::new(uid));
+        if kind.is_custom || kind.is_aggregated {
             state.deleted.insert(Uid::new(uid), kind.namespaced);
         }
     }
@@ -461,6 +472,7 @@ impl State {
             if dependents.is_empty() {
                 self.dependents.remove(owner);
                 self.deleted.remove(owner);
+                self.removed.remove(owner);
             }
         }
     }

@@ -12,12 +12,14 @@ mod waits;
 use std::{collections::HashSet, sync::Arc};
 
 use serde_json::{Value, json};
+use skiff_protocol::events::Severity;
+use skiff_sleep_plan::WorkloadRef;
 
 pub use graph::Graph;
 
 use crate::{
     DeleteOptions, PatchKind, ResourceKind,
-    machinery::{self, Client, Error, Outcome, Queue, Worker, client::api_error},
+    machinery::{self, Client, Error, Object as _, Outcome, Queue, Worker, client::api_error},
 };
 use graph::{Entry, Subgraph, Uid};
 use plan::{Decision, OwnerState, decide};
@@ -64,6 +66,7 @@ impl Controller {
                 owners.push(self.owner_state(&subgraph.entry, owner).await?);
             }
         }
+        self.report_foreign_owner(&subgraph.entry, &owners);
         match decide(subgraph, &owners) {
             Decision::Nothing => Ok(None),
             Decision::Enqueue(others) => {
@@ -120,6 +123,42 @@ impl Controller {
             Err(error) if error.code == 404 => Ok(OwnerState::Gone),
             // An unreadable owner is such an error too: the dependent stays, and is retried with backoff.
             Err(error) => Err(api_error("get", kind.name(), namespace, &owner.name)(error)),
+        }
+    }
+
+    /// Records an event if a missing owner is in another namespace. That takes a lookup in each namespace, so
+    /// only the first owner is sought whose deletion was not seen.
+    fn report_foreign_owner(&self, entry: &Entry, states: &[OwnerState]) {
+        let missing = entry.owners.iter().zip(states).find(|(owner, state)| {
+            matches!(state, OwnerState::Gone | OwnerState::Unknown) && !self.graph.saw_deletion(&owner.uid)
+        });
+        let Some((owner, _)) = missing else { return };
+        let kind = self.graph.kind(&owner.group, &owner.kind);
+        if !kind.is_some_and(|kind| kind.namespaced) {
+            return;
+        }
+        let reference = WorkloadRef {
+            group: owner.group.clone(),
+            kind: owner.kind.clone(),
+            name: owner.name.clone(),
+            uid: owner.uid.to_string(),
+        };
+        let has_owner =
+            |name: &str| name != entry.namespace && self.client.api.workload(name, &reference).is_some();
+        if self
+            .client
+            .caches
+            .namespaces
+            .all()
+            .iter()
+            .any(|namespace| has_owner(namespace.name()))
+        {
+            let message = format!(
+                "ownerRef [{}/{}, namespace: {}, name: {}, uid: {}] does not exist in namespace {:?}",
+                owner.api_version, owner.kind, entry.namespace, owner.name, owner.uid, entry.namespace
+            );
+            self.client
+                .event(entry, Severity::Warning, "OwnerRefInvalidNamespace", message);
         }
     }
 

@@ -340,3 +340,24 @@ async fn an_owner_reference_that_cannot_be_resolved_deletes_nothing() {
     assert!(!api.one::<PersistentVolume>("", "data").unwrap().is_terminating());
     assert!(api.one::<ConfigMap>("default", "old").is_some());
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_event_explains_an_owner_in_another_namespace() {
+    let cluster = running().await;
+    let api = &cluster.api;
+    let owner = api.all::<Deployment>()[0].controller_reference();
+    for name in ["default", "other"] {
+        api.put::<Namespace>(json!({"metadata": {"name": name}}));
+    }
+    cluster.settle(MINUTE).await;
+    let copy = json!({"metadata": {"namespace": "other", "name": "copy", "ownerReferences": [owner]}});
+    api.put::<ConfigMap>(copy);
+    cluster.settle(MINUTE).await;
+    assert!(api.one::<ConfigMap>("other", "copy").is_none());
+    let events = api.all::<Event>();
+    let explaining = events
+        .iter()
+        .filter(|event| event.reason.as_deref() == Some("OwnerRefInvalidNamespace"));
+    let namespaces = Vec::from_iter(explaining.map(|event| event.metadata.namespace.as_deref()));
+    assert_eq!(namespaces, [Some("other")]);
+}
