@@ -7,7 +7,8 @@
 //! | --- | --- |
 //! | `parse` | limits on length and nesting |
 //! | `rewrite` | checks names, expands the macros that `cel` lacks and inserts the calls that charge for work |
-//! | `types` | checks the types in the rules of custom resources |
+//! | `types` | checks the types in the rules of custom resources, and in policies |
+//! | `estimate` | estimates the cost of a rule from its schema |
 //! | `cost` | the meter, and the stack and thread that an evaluation runs on |
 //! | `bindings`, `json` | variables: JSON values read in place, typed by a [`Schema`] |
 //! | `library` | Kubernetes' functions |
@@ -26,6 +27,7 @@
 
 mod bindings;
 mod cost;
+mod estimate;
 mod json;
 mod library;
 mod macros;
@@ -46,7 +48,7 @@ pub use crate::bindings::{Bindings, Variable};
 pub use crate::cost::Budget;
 pub use crate::json::{ListType, Scalar, Schema, is_reserved, unescape};
 pub use crate::library::authorizer::{Authorizer, Check, Decision};
-pub use crate::types::RuleScope;
+pub use crate::types::{PolicyScope, RuleScope};
 
 /// The names that an expression may use.
 #[derive(Clone, Copy, Debug, Default)]

@@ -6,7 +6,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 
 use crate::{
     Config,
-    access::{accounttoken, aggregation, certificate, resourcequota, rootca, serviceaccount},
+    access::{accounttoken, aggregation, certificate, policystatus, resourcequota, rootca, serviceaccount},
     lifecycle::{crd, eviction, expiry, flowschema, garbage, migration, namespace, node, podgc},
     machinery::{Client, Controller, Metrics, Worker, supervise},
     network::{endpointslice, gateway, ingress, ipaddress, loadbalancer, sleep},
@@ -97,6 +97,7 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("endpointslicemirroring", "endpointslicemirroring-controller", endpointslice::manual::Controller::new);
     list.add("sleep", "sleep-controller", sleep::Controller::new);
     list.add("storage-version-migration", "storage-version-migrator-controller", migration::Controller::new);
+    list.add("policy-status", "validatingadmissionpolicy-status-controller", policystatus::Controller::new);
     list.add("serviceaccount", "service-account-controller", serviceaccount::Controller::new);
     list.add("accounttoken", "service-account-controller", |client| accounttoken::Controller::new(client, config.root_ca.clone()));
     list.add("rootca", "root-ca-cert-publisher", |client| rootca::Controller::new(client, config.root_ca.clone()));

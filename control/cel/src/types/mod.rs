@@ -1,4 +1,5 @@
-//! Checks the types in a rule of a custom resource without evaluating it. The main path is in `checker.rs`.
+//! Checks the types in a custom resource's rule or in a policy without evaluating it. The main path is in
+//! `checker.rs`.
 
 mod checker;
 mod literals;
@@ -43,17 +44,45 @@ impl RuleScope<'_> {
         } else {
             subject.clone()
         };
-        let checked = cost::isolated(parse::nesting(source)?, || {
-            let parsed = parse::parse(source)?;
-            let mut checker = Checker::new(source, vec![("self", subject), ("oldSelf", old)]);
-            Ok(match checker.infer(&parsed)? {
-                Type::Unknown => Output::Dynamic,
-                Type::Named("bool", _) => Output::Bool,
-                Type::Named("string", _) => Output::String,
-                _ => Output::Other,
-            })
-        });
-        // If the checker has panicked, the type is left to the evaluation, which fails on a wrong one.
-        checked.unwrap_or(Ok(Output::Dynamic))
+        check(source, vec![("self", subject), ("oldSelf", old)])
     }
+}
+
+/// The variables of a policy's expression that have a schema. All others fit any use.
+#[derive(Clone, Copy, Debug)]
+pub struct PolicyScope<'a> {
+    /// The OpenAPI schema of `object` and `oldObject`.
+    pub object: &'a Value,
+    /// The OpenAPI schema of `params`, or null.
+    pub params: &'a Value,
+}
+
+impl PolicyScope<'_> {
+    /// Checks an expression.
+    ///
+    /// # Errors
+    /// As [`RuleScope::check`].
+    pub fn check(self, source: &str) -> Result<Output, CompileError> {
+        let schemas = [
+            ("object", self.object),
+            ("oldObject", self.object),
+            ("params", self.params),
+        ];
+        let typed = schemas.map(|(name, schema)| (name, schema::type_of(schema).unwrap_or(Type::Unknown)));
+        check(source, typed.to_vec())
+    }
+}
+
+fn check(source: &str, variables: Vec<(&'static str, Type<'_>)>) -> Result<Output, CompileError> {
+    let checked = cost::isolated(parse::nesting(source)?, || {
+        let parsed = parse::parse(source)?;
+        Ok(match Checker::new(source, variables).infer(&parsed)? {
+            Type::Unknown => Output::Dynamic,
+            Type::Named("bool", _) => Output::Bool,
+            Type::Named("string", _) => Output::String,
+            _ => Output::Other,
+        })
+    });
+    // If the checker has panicked, the type is left to the evaluation, which fails on a wrong one.
+    checked.unwrap_or(Ok(Output::Dynamic))
 }

@@ -3,6 +3,7 @@
 pub mod accounttoken;
 pub mod aggregation;
 pub mod certificate;
+pub mod policystatus;
 pub mod resourcequota;
 pub mod rootca;
 pub mod serviceaccount;

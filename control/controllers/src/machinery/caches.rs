@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::{
+    admissionregistration::v1::ValidatingAdmissionPolicy,
     apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet},
     batch::v1::{CronJob, Job},
     certificates::v1::{CertificateSigningRequest, PodCertificateRequest},
@@ -151,6 +152,7 @@ caches! {
     services: Service = Cache::<Service>::default().indexed_by_labels(|service| service.spec.as_ref()?.selector.as_ref());
     stateful_sets: StatefulSet = Cache::default();
     storage_classes: StorageClass = Cache::default();
+    validating_policies: ValidatingAdmissionPolicy = Cache::default();
     volumes: PersistentVolume = Cache::default();
     @custom
     snapshot_classes: VolumeSnapshotClass = Cache::default();

@@ -13,17 +13,6 @@ const AUTO_UPDATE_OFF: &str =
     r#"{"metadata": {"annotations": {"apf.kubernetes.io/autoupdate-spec": "false"}}}"#;
 
 pub(super) const GAPS: &[Gap] = &[
-    // The check is only advice to a policy's author. A warning about the policy itself would reach everyone
-    // who installs the Gateway API.
-    Gap {
-        subjects: &[Fields(
-            "admissionregistration.v1.ValidatingAdmissionPolicyStatus",
-            &["typeChecking"],
-        )],
-        effect: "skiff does not fill this field, and finds a type error only when it evaluates the expression",
-        remedy: "try the policy with `kubectl apply --dry-run=server` on an object that it matches",
-        ..Gap::WARNED
-    },
     Gap {
         subjects: &[Fields(
             "flowcontrol.v1.ExemptPriorityLevelConfiguration",

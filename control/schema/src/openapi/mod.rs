@@ -7,6 +7,7 @@
 
 mod custom;
 mod gnostic;
+mod inline;
 mod paths;
 mod queries;
 #[rustfmt::skip]
@@ -19,6 +20,7 @@ use sha2::{Digest, Sha512};
 
 use crate::{KUBERNETES_MAJOR, KUBERNETES_MINOR};
 pub use custom::CustomRow;
+pub use inline::{inline_schema, with_object_fields};
 use paths::Paths;
 use schemas::{Format, Schemas};
 

@@ -262,11 +262,11 @@ impl<'s> Paths<'s> {
             "description": text,
             "operationId": id,
             "tags": [tag(row.group, row.version)],
-            "parameters": query.iter().map(|query| self.query(*query)).collect::<Vec<_>>(),
             "responses": self.responses(codes, answer, answers),
             "x-kubernetes-action": action,
             "x-kubernetes-group-version-kind": {"group": group, "version": version, "kind": kind},
         });
+        add_parameters(&mut operation, query.iter().map(|query| self.query(*query)));
         let takes = if verb == "patch" { patch_types } else { &["*/*"] };
         let required = !verb.starts_with("delete");
         self.media(&mut operation, body.map(|body| (body, takes, required)), answers);
@@ -294,11 +294,11 @@ impl<'s> Paths<'s> {
             "description": if log { "read log of the specified Pod".into() } else { format!("connect {method} requests to {}", row.kind) },
             "operationId": id,
             "tags": [tag(row.group, row.version)],
-            "parameters": query.iter().map(|query| self.query(*query)).collect::<Vec<_>>(),
             "responses": {"200": answer, "401": {"description": "Unauthorized"}},
             "x-kubernetes-action": if log { "get" } else { "connect" },
             "x-kubernetes-group-version-kind": {"group": group, "version": version, "kind": kind},
         });
+        add_parameters(&mut operation, query.iter().map(|query| self.query(*query)));
         self.media(&mut operation, None, &[content]);
         operation
     }
@@ -324,9 +324,7 @@ impl<'s> Paths<'s> {
                     if required {
                         body["required"] = true.into();
                     }
-                    if let Some(list) = operation["parameters"].as_array_mut() {
-                        list.push(body);
-                    }
+                    add_parameters(operation, [body]);
                 }
             }
         }
@@ -377,6 +375,16 @@ impl<'s> Paths<'s> {
             parameter["required"] = true.into();
         }
         parameter
+    }
+}
+
+/// Adds parameters to an operation. An empty list is left out, because Go's types would not write it back.
+fn add_parameters(operation: &mut Value, parameters: impl IntoIterator<Item = Value>) {
+    for parameter in parameters {
+        match &mut operation["parameters"] {
+            Value::Array(list) => list.push(parameter),
+            absent => *absent = json!([parameter]),
+        }
     }
 }
 

@@ -318,3 +318,9 @@ fn the_protobuf_document_holds_what_the_json_one_holds() {
         json!([{"group": "apps", "version": "v1", "kind": "Deployment"}])
     );
 }
+
+#[test]
+fn no_document_has_an_empty_list_which_go_would_drop() {
+    let document = v3("", "v1", &rows());
+    assert!(!str::from_utf8(&document).unwrap().contains("\":[]"));
+}

@@ -320,6 +320,28 @@ pub(crate) fn check(
     }
 }
 
+/// Refuses a rule whose estimated cost for one object is too high. `count` is the most values that the rule
+/// applies to, if the schema limits them.
+pub(crate) fn check_cost(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    rule: &Value,
+    scope: RuleScope<'_>,
+    count: Option<u64>,
+) {
+    const MAX_ESTIMATE: u64 = 10_000_000;
+    let count = count.unwrap_or_else(|| scope.most_in_request());
+    let source = text(rule, "rule");
+    if scope.estimate(source).saturating_mul(count) > MAX_ESTIMATE {
+        // The message has the rule, so that an update can keep only that very rule.
+        let why = format!(
+            "estimated rule cost exceeds budget: simplify the rule, or add maxItems, maxProperties and \
+                   maxLength to the arrays, maps and strings that it reads or lies in: {source}"
+        );
+        errors.forbidden(&path.field("rule"), &why);
+    }
+}
+
 /// Follows a path of `.name` and `['name']` steps. Returns `None` if it is malformed or names an undeclared
 /// field.
 pub(crate) fn schema_at<'a>(mut schema: &'a Value, mut path: &str) -> Option<&'a Value> {

@@ -85,11 +85,20 @@ pub(super) fn root(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
     }
     resource_schema::forbid_schema_keyword(errors, path, schema);
     resource_schema::complete(errors, path, schema);
-    node(errors, path, schema, AT_ROOT, Correlation::Possible);
+    node(errors, path, schema, AT_ROOT, Correlation::Possible, Some(1));
 }
 
-/// Validates a schema and all below it. `place` completes the message about a missing type.
-fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str, correlation: Correlation) {
+/// Validates a schema and all below it. `place` completes the message about a missing type. `count` is the
+/// most values of this schema in one object, if the lists and maps around it have limits.
+fn node(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    schema: &Value,
+    place: &str,
+    correlation: Correlation,
+    count: Option<u64>,
+) {
+    let count_within = |limit: &str| Some(count?.saturating_mul(schema[limit].as_u64()?));
     let kind = text(schema, "type");
     if kind.is_empty() && !flag(schema, INT_OR_STRING) && !flag(schema, PRESERVE) {
         errors.required(&path.field("type"), &format!("must not be empty {place}"));
@@ -106,6 +115,7 @@ fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str, corre
             optional_old_self: flag(rule, "optionalOldSelf"),
         };
         rules::check(errors, &path.field(RULES).index(index), rule, scope, correlation);
+        rules::check_cost(errors, &path.field(RULES).index(index), rule, scope, count);
     }
     constraints(errors, path, schema, Position::Outside);
     for (name, property) in entries(schema, "properties") {
@@ -115,6 +125,7 @@ fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str, corre
             property,
             "for specified object fields",
             correlation,
+            count,
         );
     }
     if let Some(additional) = schema
@@ -133,6 +144,7 @@ fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str, corre
                 additional,
                 "for specified object fields",
                 correlation,
+                count_within("maxProperties"),
             );
         }
     }
@@ -147,6 +159,7 @@ fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str, corre
             } else {
                 Correlation::Impossible
             },
+            count_within("maxItems"),
         ),
         Some(_) => errors.forbidden(&path.field("items"), ONE_ITEM_SCHEMA),
         None if kind == "array" => errors.required(&path.field("items"), "must be specified"),
@@ -411,7 +424,7 @@ mod tests {
                 "x-kubernetes-validations[0].rule",
             ),
             (
-                json!({"type": "array", "items": {"type": "string", RULES: [{"rule": "self == oldSelf"}]}}),
+                json!({"type": "array", "maxItems": 9, "items": {"type": "string", RULES: [{"rule": "self == oldSelf"}]}}),
                 "items.x-kubernetes-validations[0].rule",
             ),
             (
@@ -464,6 +477,19 @@ mod tests {
         assert_eq!(faulty_fields(map), [""; 0]);
         let quantity = json!({INT_OR_STRING: true, "anyOf": [{"type": "integer"}, {"type": "string"}], "default": "1Gi"});
         assert_eq!(faulty_fields(quantity), [""; 0]);
+    }
+
+    #[test]
+    fn a_rule_is_refused_until_limits_bound_its_cost() {
+        let rules = json!([{"rule": "self.all(s, s == 'a constant')"}]);
+        let inner = json!({"type": "array", "items": {"type": "string"}, RULES: rules});
+        let mut outer = json!({"type": "array", "items": inner});
+        let refused = ["items.x-kubernetes-validations[0].rule"];
+        assert_eq!(faulty_fields(outer.clone()), refused);
+        outer["maxItems"] = json!(100);
+        assert_eq!(faulty_fields(outer.clone()), refused);
+        outer["items"]["maxItems"] = json!(100);
+        assert_eq!(faulty_fields(outer), [""; 0]);
     }
 
     #[test]
