@@ -30,6 +30,7 @@ pub(crate) async fn route(app: &Arc<App>, call: Call, member: Option<u64>) -> Re
     if secret_changes::is_ours(&call.info) {
         return Box::pin(secret_changes::answer(app, call)).await;
     }
+    check_timeout(&call)?;
     if let Some(service) = stream::aggregated::service_of(app, &call) {
         return Box::pin(stream::aggregated::answer(app, call, service)).await;
     }
@@ -43,6 +44,19 @@ pub(crate) async fn route(app: &Arc<App>, call: Call, member: Option<u64>) -> Re
     answered
         .await
         .ok_or_else(|| Status::unavailable("the server is shutting down"))?
+}
+
+/// Refuses a `timeout` that is no duration. The query of a long-running request may be another server's.
+fn check_timeout(call: &Call) -> Result<(), Status> {
+    let is_long_running = call.info.verb == "watch" || call.info.is_node_stream();
+    match call.query.get("timeout") {
+        Some(text) if !is_long_running && skiff_support::duration::parse_nanos(text).is_none() => {
+            Err(Status::bad_request(format!(
+                "invalid timeout specified in the request URL - {text:?} is not a duration such as 30s"
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Whether a request is about all objects of a kind, or all kinds: more than other connections of its shard
@@ -105,6 +119,15 @@ async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
             let text = app.registry.metrics().text(&app.registry.store().stats());
             let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
             Ok(response::with_type(200, text.into(), kind, headers))
+        }
+        "/metrics/slis" => {
+            let kind = "text/plain; version=0.0.4; charset=utf-8";
+            Ok(response::with_type(
+                200,
+                health::metrics(app).into(),
+                kind,
+                headers,
+            ))
         }
         snapshot::PATH => snapshot::answer(app, headers).await,
         "/.well-known/openid-configuration" => json(app.registry.tokens().discovery().to_string().into()),

@@ -183,7 +183,7 @@ fn is_always_exempt(call: &Call) -> bool {
         || call.info.path.starts_with("/skiff/")
         // These last as long as their client wants.
         || crate::images::is_distribution(&call.info.path)
-        || matches!(&*call.info.subresource, "log" | "exec" | "attach" | "portforward" | "proxy")
+        || call.info.is_node_stream()
 }
 
 /// Estimates the seats of a request by the number of objects that it reads.

@@ -1,4 +1,5 @@
-//! `/livez`, `/readyz`, `/healthz`, each with `?verbose`, `?exclude=` and one path per check.
+//! `/livez`, `/readyz`, `/healthz`, each with `?verbose`, `?exclude=` and one path per check, and
+//! `/metrics/slis`, which has the same checks as metrics.
 
 use bytes::Bytes;
 use http::{HeaderMap, Response};
@@ -28,7 +29,8 @@ fn checks(app: &App, root: &str) -> Vec<Check> {
     if root != "livez" {
         let store = app.registry.store();
         let has_leader = store.leadership().borrow().leader.is_some();
-        checks.push(check("store", has_leader, "no leader is known"));
+        // Monitoring asks for the check of the store under the name that it has in Kubernetes.
+        checks.push(check("etcd", has_leader, "no leader is known"));
         // The failed `disk` check sends clients that need to write to other members, which may still be
         // writable.
         checks.push(("disk", store.write_error()));
@@ -46,6 +48,20 @@ fn checks(app: &App, root: &str) -> Vec<Check> {
         ));
     }
     checks
+}
+
+/// Returns the current result of every check, in Prometheus' text format.
+pub(crate) fn metrics(app: &App) -> String {
+    let mut out = "# HELP kubernetes_healthcheck Whether a health check passes.\n\
+                   # TYPE kubernetes_healthcheck gauge\n"
+        .to_owned();
+    for root in ROOTS.map(|root| &root[1..]) {
+        for (name, failure) in checks(app, root) {
+            let value = u8::from(failure.is_none());
+            out += &format!("kubernetes_healthcheck{{name=\"{name}\",type=\"{root}\"}} {value}\n");
+        }
+    }
+    out
 }
 
 pub(crate) fn answer(app: &App, path: &str, query: &Query, headers: &HeaderMap) -> Response<Body> {

@@ -52,12 +52,6 @@ impl Registry {
         tracking: Tracking,
     ) -> Result<Written, Status> {
         stamp(resource, namespace, &mut object)?;
-        let version = meta::text(&object, "metadata.resourceVersion").parse::<u64>();
-        if version.is_ok_and(|version| version > 0) && !ctx.dry_run {
-            return Err(Status::unclassified(
-                "resourceVersion should not be set on objects to be created",
-            ));
-        }
         owners::deduplicate(ctx, &mut object, Stage::Request);
         let strategy = &resource.strategy;
         let empty_lists = canonical::empty_list_errors(ctx, resource, Part::Main, &object, &Value::Null);
@@ -188,6 +182,13 @@ impl Registry {
         object: &mut Value,
         warnings: Vec<String>,
     ) -> Result<Option<Written>, Status> {
+        // Kubernetes checks this in its storage, so admission has had its say.
+        let version = meta::text(object, "metadata.resourceVersion").parse::<u64>();
+        if version.is_ok_and(|version| version > 0) && !attributes.ctx.dry_run {
+            return Err(Status::unclassified(
+                "resourceVersion should not be set on objects to be created",
+            ));
+        }
         let resource = attributes.resource;
         let object_key = key(resource, meta::namespace(object), meta::name(object));
         let converted = match self.in_storage_version(resource, object).await? {

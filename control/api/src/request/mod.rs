@@ -59,6 +59,14 @@ pub struct RequestInfo {
 }
 
 impl RequestInfo {
+    /// Whether the request is for a subresource that streams from a node for as long as the client wants.
+    pub(crate) fn is_node_stream(&self) -> bool {
+        matches!(
+            &*self.subresource,
+            "log" | "exec" | "attach" | "portforward" | "proxy"
+        )
+    }
+
     /// Reads method, path and query. Path segments are percent-decoded.
     pub fn parse(method: &Method, path: &str, query: &query::Query) -> Self {
         let mut info = Self {

@@ -68,11 +68,9 @@ impl Usage {
     ) -> Self {
         let mut versions = Vec::new();
         if !disabled.contains(&Component::Metrics) {
-            versions.push(Version::new(
-                resource::GROUP,
-                resource::VERSION,
-                resource::discovery(),
-            ));
+            versions.extend(
+                resource::VERSIONS.map(|name| Version::new(resource::GROUP, name, resource::discovery())),
+            );
             versions
                 .extend(custom::VERSIONS.map(|name| Version::new(custom::GROUP, name, custom::discovery())));
         }

@@ -17,8 +17,8 @@ use crate::{
 };
 
 pub(super) const GROUP: &str = "metrics.k8s.io";
-pub(super) const VERSION: &str = "v1beta1";
-const API_VERSION: &str = "metrics.k8s.io/v1beta1";
+/// The versions differ only in their names.
+pub(super) const VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 /// For a summary that does not say over what time `usageNanoCores` is averaged: the longest that nodes use.
 const DEFAULT_WINDOW_SECONDS: u32 = 70;
 
@@ -139,19 +139,22 @@ pub(super) async fn read(usage: &Usage, info: &RequestInfo, query: &Query) -> Re
         .map(str::to_owned)
         .collect();
     let summaries = usage.summaries.collect(nodes).await;
+    let api_version = format!("{GROUP}/{}", info.version);
     // Each object is looked up only in the summary of its own node, so no node can report for another's pods.
     let mut items = objects.iter().filter_map(|object| {
         let summary = &summaries.get(text(object, node_field))?.latest;
-        if is_pod {
-            pod_metrics(object, summary)
+        let mut metrics = if is_pod {
+            pod_metrics(object, summary)?
         } else {
-            node_metrics(object, summary)
-        }
+            node_metrics(object, summary)?
+        };
+        metrics["apiVersion"] = api_version.as_str().into();
+        Some(metrics)
     });
     if name.is_empty() {
         let items: Vec<Value> = items.collect();
         return Ok(
-            json!({"kind": format!("{kind}List"), "apiVersion": API_VERSION, "metadata": {}, "items": items}),
+            json!({"kind": format!("{kind}List"), "apiVersion": api_version, "metadata": {}, "items": items}),
         );
     }
     items.next().ok_or_else(|| {
@@ -174,7 +177,7 @@ fn item(kind: &str, object: &Value, period: Period) -> Value {
             metadata[field] = value.clone();
         }
     }
-    json!({"kind": kind, "apiVersion": API_VERSION, "metadata": metadata, "timestamp": meta::rfc3339(period.end), "window": format!("{}s", period.length)})
+    json!({"kind": kind, "metadata": metadata, "timestamp": meta::rfc3339(period.end), "window": format!("{}s", period.length)})
 }
 
 fn node_metrics(node: &Value, summary: &Summary) -> Option<Value> {

@@ -277,6 +277,48 @@ async fn who_has_lost_the_keys_of_secrets_can_delete_them_and_make_new_ones() ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn monitoring_finds_the_checks_under_their_usual_names() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let admin = cluster.admin()?;
+    assert_eq!(admin.get("/readyz/etcd").await?.code, 200);
+    let metrics = String::from_utf8(admin.get("/metrics/slis").await?.body.into())?;
+    assert!(
+        metrics.contains("kubernetes_healthcheck{name=\"etcd\",type=\"readyz\"} 1\n"),
+        "{metrics}"
+    );
+    assert_eq!(cluster.client(None)?.get("/metrics/slis").await?.code, 403);
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_timeout_must_be_a_duration() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let admin = cluster.admin()?;
+    for path in ["/version", "/api/v1/namespaces"] {
+        for (timeout, code) in [("3m", 200), ("0s", 200), ("", 200), ("30", 400), ("soon", 400)] {
+            let path = format!("{path}?timeout={timeout}");
+            assert_eq!(admin.get(&path).await?.code, code, "{path}");
+        }
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn validation_comes_before_the_refusal_of_a_resource_version() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let admin = cluster.admin()?;
+    for (name, code) in [("valid", 500), ("not valid", 422)] {
+        let copy = json!({"metadata": {"name": name, "resourceVersion": "7"}});
+        let created = admin.post("/api/v1/namespaces/default/configmaps", &copy).await?;
+        assert_eq!(created.code, code, "{name}");
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn anonymous_sees_health_and_version_only() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let client = cluster.client(None)?;

@@ -281,6 +281,7 @@ async fn a_group_yields_to_an_api_service_and_can_be_disabled() -> anyhow::Resul
     let built_in = [
         "custom.metrics.k8s.io/v1beta2",
         "custom.metrics.k8s.io/v1beta1",
+        "metrics.k8s.io/v1",
         "metrics.k8s.io/v1beta1",
     ];
     assert_eq!(metrics_versions(&admin).await?, built_in);
@@ -288,12 +289,16 @@ async fn a_group_yields_to_an_api_service_and_can_be_disabled() -> anyhow::Resul
         admin.get(METRICS).await?.json()["resources"][1]["kind"],
         "PodMetrics"
     );
+    for version in &built_in[2..] {
+        let listed = admin.get(&format!("/apis/{version}/nodes")).await?.json();
+        assert_eq!(listed["apiVersion"], *version);
+    }
 
     let server = ExtensionServer::start(&front_proxy_ca(&admin).await?).await?;
     register(&admin, &server, "custom.metrics.k8s.io").await?;
     assert_eq!(
         metrics_versions(&admin).await?,
-        ["custom.metrics.k8s.io/v1", built_in[2]]
+        ["custom.metrics.k8s.io/v1", built_in[2], built_in[3]]
     );
     assert_eq!(
         admin
