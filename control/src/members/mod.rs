@@ -54,7 +54,7 @@ pub struct Membership {
     known: watch::Sender<Vec<record::Record>>,
     /// Counts changes to the member data, including revocations.
     revocations: watch::Sender<u64>,
-    /// Held while keys are adopted, so that no caller goes on while another has put only some of them in force.
+    /// Held while keys are adopted, so that no caller goes on while only some of them are in force.
     key_adoption: tokio::sync::Mutex<()>,
 }
 

@@ -178,7 +178,7 @@ async fn a_pod_level_resize_needs_quota_and_a_node_that_applies_it() -> anyhow::
     assert_eq!(create(&admin, "pods", "p", spec).await?, 201);
     let feature = "InPlacePodLevelResourcesVerticalScaling";
     for (declared, amount, code) in [("Other", "2", 403), (feature, "3", 403), (feature, "2", 200)] {
-        let status = json!({"status": {"declaredFeatures": [declared]}});
+        let status = json!({"status": {"declaredFeatures": [declared], "allocatable": {"cpu": "4"}}});
         assert_eq!(
             admin.patch("/api/v1/nodes/n/status", PATCH, &status).await?.code,
             200

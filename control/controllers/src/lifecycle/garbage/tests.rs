@@ -346,9 +346,7 @@ async fn an_event_explains_an_owner_in_another_namespace() {
     let cluster = running().await;
     let api = &cluster.api;
     let owner = api.all::<Deployment>()[0].controller_reference();
-    for name in ["default", "other"] {
-        api.put::<Namespace>(json!({"metadata": {"name": name}}));
-    }
+    api.put::<Namespace>(json!({"metadata": {"name": "other"}}));
     cluster.settle(MINUTE).await;
     let copy = json!({"metadata": {"namespace": "other", "name": "copy", "ownerReferences": [owner]}});
     api.put::<ConfigMap>(copy);

@@ -25,8 +25,8 @@ pub(crate) struct Policy {
 
 impl Policy {
     /// Sets `status.observedGeneration`. No controller has to: a policy is compiled when it is validated, and
-    /// is in force once it is stored. The check of its types is cleared, for a controller to repeat. A mutating
-    /// policy has no status.
+    /// is in force once it is stored. The check of its types is cleared, for a controller to repeat. A
+    /// mutating policy has no status.
     fn observe(&self, object: &mut Value) {
         if !self.mutating {
             let generation = int(object, "metadata.generation").unwrap_or(1);
