@@ -17,8 +17,6 @@ from pathlib import Path
 from urllib.parse import unquote
 
 SKIPPED_DIRS = {".git", ".vagrant", "node_modules", "target"}
-# Pages of other projects that our text names by their path.
-FOREIGN_PAGES = {"KubeConformance-1.37.md"}
 
 FENCE = re.compile(r"\s*(`{3,}|~{3,})(.*)")
 HEADING = re.compile(r" {0,3}#{1,6}\s+(.*?)(?:\s+#+)?\s*$")
@@ -79,8 +77,7 @@ def docs_paths(text: str) -> Iterator[tuple[int, str]]:
     """Yields the line number and text of each path of one of our pages."""
     for number, line in enumerate(text.splitlines(), 1):
         for path in DOCS_PATH.findall(line):
-            if Path(path).name not in FOREIGN_PAGES:
-                yield number, path
+            yield number, path
 
 
 def problem(root: Path, source: Path, target: str) -> str | None:
