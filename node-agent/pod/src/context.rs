@@ -76,6 +76,7 @@ pub(crate) struct Context {
     pub devices: Devices,
     /// The resources and host ports that pods hold.
     pub allocations: Allocations,
+    pub terminations: crate::terminations::Terminations,
     pub debouncer: crate::debounce::Debouncer,
     /// The pressure conditions that are true.
     pub pressure: watch::Sender<BTreeSet<Condition>>,

@@ -54,6 +54,7 @@ mod shared;
 mod status;
 pub mod supervisors;
 mod sysctls;
+mod terminations;
 pub mod trial;
 mod users;
 mod worker;

@@ -41,7 +41,9 @@ use crate::{
     probe, resize,
     saved::SavedPod,
     shared::{PodState, PodWorker},
-    supervisors, worker,
+    supervisors,
+    terminations::TerminationLabels,
+    worker,
 };
 
 /// This long after the last change of a pod, freed memory goes back to the kernel. glibc would keep what a
@@ -76,6 +78,7 @@ impl Pods {
             volumes: with.volumes,
             devices: with.devices,
             allocations: Allocations::default(),
+            terminations: Default::default(),
             debouncer: Default::default(),
             pressure: watch::Sender::default(),
             is_shutting_down: watch::Sender::new(false),
@@ -160,6 +163,11 @@ impl Pods {
 
     pub(crate) fn state(&self, uid: &str) -> Option<Arc<PodState>> {
         self.pods.read().get(uid).map(|worker| Arc::clone(&worker.state))
+    }
+
+    /// Returns the numbers of containers that have ended since this agent started.
+    pub fn terminations(&self) -> BTreeMap<TerminationLabels, u64> {
+        self.context.terminations.counts()
     }
 
     /// Returns all pods as the API has them.

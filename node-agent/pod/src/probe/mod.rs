@@ -93,7 +93,7 @@ async fn watch(target: &Target, probe: &Probe, kind: &'static str) {
     let ran = Timestamp::now().duration_since(target.started_at).unsigned_abs();
     let name = &target.container.name;
     let record = |is_success, took| target.metrics.record(name, kind, is_success, took);
-    let attempt = || run(target, probe, timeout);
+    let attempt = || run(target, probe, kind, timeout);
     let early = EarlyAttempts::new(kind, target.context.traffic.is_waking(&target.pod));
     follow(probe, kind, ran, early, attempt, &*target.report, record).await;
 }
@@ -199,7 +199,7 @@ impl ProbeFailure {
 }
 
 /// Runs one attempt.
-async fn run(target: &Target, probe: &Probe, timeout: Duration) -> Result<(), ProbeFailure> {
+async fn run(target: &Target, probe: &Probe, kind: &str, timeout: Duration) -> Result<(), ProbeFailure> {
     let _unpaused = target.activity.read().await;
     if let Some(exec) = &probe.exec {
         let id = model::instance_id(&target.container.name, target.attempt);
@@ -240,7 +240,10 @@ async fn run(target: &Target, probe: &Probe, timeout: Duration) -> Result<(), Pr
             200..300 => Ok(()),
             300..400 => {
                 let body = String::from_utf8_lossy(answer.body());
-                let text = format!("Probe terminated redirects, Response body: {body}");
+                let text = format!(
+                    "{} probe warning: Probe terminated redirects, Response body: {body}",
+                    title(kind)
+                );
                 let field = Some(pod::field_path(&target.container, &target.pod));
                 target
                     .context

@@ -361,7 +361,7 @@ impl Worker {
             }
             Err(container::StartError::Start(error)) => {
                 let message = chain(&error);
-                instance.state = State::Exited(Ended {
+                let ended = Ended {
                     code: 128,
                     signal: None,
                     reason: status::START_ERROR.into(),
@@ -370,7 +370,11 @@ impl Worker {
                     finished_at: Timestamp::now(),
                     container_id: model::container_id(&uid, name, attempt),
                     again: false,
-                });
+                };
+                if let Some((kind, _)) = pod::container(&self.pod, name) {
+                    self.context.terminations.count(kind, &ended);
+                }
+                instance.state = State::Exited(ended);
                 instance.image = Image::Unknown;
                 self.event(Some(&container), Severity::Normal, "Created", "Container created");
                 if !was_ending {
@@ -536,6 +540,9 @@ impl Worker {
             reason = ended.reason,
             "container exited"
         );
+        if let Some((kind, _)) = pod::container(&self.pod, &name) {
+            self.context.terminations.count(kind, &ended);
+        }
         instance.state = State::Exited(ended);
         instance.image = Image::Unknown;
         instance.ready = false;

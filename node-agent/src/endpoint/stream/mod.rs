@@ -302,6 +302,23 @@ impl Node for Streams {
     async fn metrics(&self) -> String {
         let mut metrics = self.traffic.metrics().await;
         metrics.gauge("skiff_pods", "Pods of this node", self.pods.list().len() as u64);
+        let ended = self
+            .pods
+            .terminations()
+            .into_iter()
+            .map(|((kind, code, reason), count)| {
+                let labels = vec![
+                    ("container_type", kind.to_owned()),
+                    ("exit_code", code.to_string()),
+                    ("reason", reason),
+                ];
+                (labels, count)
+            });
+        metrics.counters(
+            "kubelet_terminated_containers_total",
+            "Containers that have ended",
+            ended,
+        );
         metrics.append(descriptors::metrics());
         let skipped = skiff_formats::decode::Metric::counts().into_iter();
         metrics.counters(

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use skiff_tests::{Cluster, Namespace, User, eventually, need, pod, run};
+use skiff_tests::{Cluster, Namespace, User, eventually, need, pod, run, shell_pod};
 
 use crate::{has, same};
 
@@ -19,7 +19,9 @@ const HELD_BYTES: u64 = 16 << 20;
 fn a_node_reports_usage_to_those_who_may_read_it(user: User) -> Result<()> {
     let cluster = Cluster::start_with(user, "--node-name=n1 --kubelet-address=127.0.0.1")?;
     let ns = cluster.namespace()?;
-    let outcome = usage(&ns).and_then(|()| access(&ns));
+    let outcome = usage(&ns)
+        .and_then(|()| terminations(&ns))
+        .and_then(|()| access(&ns));
     outcome.with_context(|| cluster.last_words())
 }
 
@@ -108,6 +110,14 @@ fn usage(ns: &Namespace<'_>) -> Result<()> {
         )?;
     }
     ns.kubectl("delete pod load --wait=false").succeeds().map(drop)
+}
+
+fn terminations(ns: &Namespace<'_>) -> Result<()> {
+    ns.apply(&[shell_pod("fails", &ns.cluster().image("v1")?, "exit 42")])?;
+    eventually("the count", || {
+        let count = r#"kubelet_terminated_containers_total{container_type="container",exit_code="42",reason="Error"} 1"#;
+        has(&ns.cluster().get_raw("/api/v1/nodes/n1/proxy/metrics")?, &[count])
+    })
 }
 
 fn access(ns: &Namespace<'_>) -> Result<()> {

@@ -15,6 +15,7 @@ skiff_tests::cases! {
         a_grpc_server_is_asked_for_its_health,
         an_https_server_is_asked_whatever_its_certificate,
         probes_that_fail_say_what_they_got,
+        a_redirect_to_another_host_passes_with_a_warning,
         only_the_readiness_probe_goes_on_while_a_pod_terminates;
 }
 
@@ -151,6 +152,23 @@ fn probes_that_fail_say_what_they_got(cluster: &Cluster) -> Result<()> {
                 "Readiness probe errored and resulted in unknown state: the container has no port named \"web\"",
             ],
         )
+    })
+}
+
+fn a_redirect_to_another_host_passes_with_a_warning(cluster: &Cluster) -> Result<()> {
+    let ns = cluster.namespace()?;
+    let answer = r"HTTP/1.0 302 Found\r\nLocation: http://elsewhere.test/\r\nContent-Length: 5\r\n\r\nmoved";
+    let script = format!(
+        r#"nc -ll -p 8080 -e sh -c 'while read line && test ${{#line}} -gt 1; do :; done; printf "{answer}"'"#
+    );
+    let mut object = shell_pod("p", &cluster.image("v1")?, &script);
+    object["spec"]["containers"][0]["readinessProbe"] =
+        json!({"httpGet": {"port": 8080}, "periodSeconds": 1});
+    ns.apply(&[object])?;
+    ns.wait_ready("p")?;
+    eventually("the event", || {
+        let warning = "Readiness probe warning: Probe terminated redirects, Response body: moved";
+        has(&ns.kubectl("get events").succeeds()?, &[warning])
     })
 }
 
