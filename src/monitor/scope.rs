@@ -51,13 +51,7 @@ pub fn manager() -> Option<PathBuf> {
 /// Returns a command that starts a program in its own scope, or directly if scopes are unavailable. The PID
 /// stays the same: systemd-run executes the program.
 pub fn command(program: &Path) -> Command {
-    let own = || {
-        manager()?;
-        [&[OOM_POLICY, LITERAL_ARGUMENTS][..], &[OOM_POLICY], &[]]
-            .into_iter()
-            .find(|more| can_create_scope(more))
-    };
-    match own() {
+    match manager().and_then(|_| supported_options(can_create_scope)) {
         Some(more) => {
             let mut command = systemd_run(more);
             command.arg(program);
@@ -65,6 +59,12 @@ pub fn command(program: &Path) -> Command {
         }
         None => Command::new(program),
     }
+}
+
+/// Returns the most options with which a scope can be created.
+fn supported_options(can_create: impl Fn(&[&str]) -> bool) -> Option<&'static [&'static str]> {
+    let choices: [&[&str]; 3] = [&[OOM_POLICY, LITERAL_ARGUMENTS], &[OOM_POLICY], &[]];
+    choices.into_iter().find(|more| can_create(more))
 }
 
 /// Executes this program again in a new scope, with the same pid and arguments. Returns if that is not needed
@@ -135,4 +135,21 @@ fn can_create_scope(more: &[&str]) -> bool {
         let _ = child.kill();
     }
     child.wait().is_ok_and(|status| status.success())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scope_gets_every_option_that_its_systemd_knows() {
+        let since = [(OOM_POLICY, 253), ("--expand-environment=no", 254)];
+        for version in 250..=260 {
+            let known = since.iter().filter(|(_, first)| version >= *first);
+            let known = Vec::from_iter(known.map(|(option, _)| *option));
+            let chosen = supported_options(|more| more.iter().all(|option| known.contains(option)));
+            assert_eq!(chosen, Some(&known[..]), "systemd {version}");
+        }
+        assert_eq!(supported_options(|_| false), None);
+    }
 }

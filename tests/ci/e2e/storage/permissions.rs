@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use skiff_tests::{Cluster, Namespace, User, eventually, shell_pod};
+use skiff_tests::{Cluster, Namespace, UnmetNeed, User, eventually, shell_pod};
 
 use super::local::{claim, claim_spec, user_of};
 use crate::{has, same};
@@ -20,6 +20,36 @@ skiff_tests::cases! {
         an_image_volume_obeys_its_pull_policy,
         a_static_volume_has_its_mount_options_and_its_group,
         a_foreign_folder_gets_the_command_that_cures_it;
+    ordinary: a_default_acl_above_the_data_changes_no_mode_in_a_pod;
+}
+
+fn a_default_acl_above_the_data_changes_no_mode_in_a_pod(user: User) -> Result<()> {
+    let cluster = Cluster::new(user)?;
+    // The owner and one named user may do anything, and others may read, as on GitHub's runners.
+    let data = cluster.data_dir();
+    let above = data.parent().context("a parent")?;
+    let owner = above.metadata()?.uid();
+    let entries = [(1, 7, !0), (2, 7, owner), (4, 5, !0), (16, 7, !0), (32, 5, !0)];
+    let entries = entries.map(|(tag, rights, id)| [[tag, 0, rights, 0], id.to_le_bytes()].concat());
+    let acl = [vec![2, 0, 0, 0], entries.concat()].concat();
+    let set = rustix::fs::setxattr(
+        above,
+        "system.posix_acl_default",
+        &acl,
+        rustix::fs::XattrFlags::empty(),
+    );
+    if set == Err(rustix::io::Errno::NOTSUP) {
+        return Err(UnmetNeed("the file system has no ACLs".to_owned()).into());
+    }
+    set?;
+    cluster.up("").succeeds()?;
+    let ns = cluster.namespace()?;
+    let script = "umask 077; touch /new /scratch/new; stat -c %a /new /scratch/new";
+    let mut object = shell_pod("p", &cluster.image("v1")?, script);
+    object["spec"]["volumes"] = json!([{"name": "scratch", "emptyDir": {}}]);
+    object["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "scratch", "mountPath": "/scratch"}]);
+    ns.apply(&[object])?;
+    same(ns.wait_succeeded("p")?.as_str(), "600\n600\n")
 }
 
 /// Creates a `hostPath` volume and its claim `data`, and returns the volume's name.
