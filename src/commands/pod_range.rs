@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use anyhow::{Context as _, Result, bail, ensure};
 use ipnet::{IpNet, Ipv4Net};
 use k8s_openapi::api::core::v1::{Namespace, Node};
+use k8s_openapi::api::networking::v1::ServiceCIDR;
 use kube::{
     Api, ResourceExt as _,
     api::{ListParams, Patch, PatchParams},
@@ -29,7 +30,9 @@ pub fn run(paths: &Paths, action: &PodRangeAction) -> Result<()> {
         let client = kubeconfig::client(paths).await?;
         let namespaces = Api::<Namespace>::all(client.clone());
         let namespace = namespaces.get(NAMESPACE).await.context("read the pod ranges")?;
-        let nodes = Api::<Node>::all(client).list(&ListParams::default()).await;
+        let nodes = Api::<Node>::all(client.clone())
+            .list(&ListParams::default())
+            .await;
         let nodes = nodes.context("list the nodes")?.items;
         let mut all = vec![PodRange::new(&fixed.cluster_cidr.to_string(), DEFAULT_MASK)?];
         all.extend(pod_ranges::added(&namespace)?);
@@ -49,6 +52,15 @@ pub fn run(paths: &Paths, action: &PodRangeAction) -> Result<()> {
                 }
                 range.check_beside(&all)?;
                 check_surroundings(&range, &fixed, &nodes)?;
+                let services = Api::<ServiceCIDR>::all(client).list(&ListParams::default()).await;
+                let services = services
+                    .context("list the ServiceCIDRs")?
+                    .into_iter()
+                    .filter_map(|one| one.spec?.cidrs);
+                range.check_apart(
+                    "Service range",
+                    services.flatten().filter_map(|cidr| cidr.parse().ok()),
+                )?;
                 all.push(range);
                 format!("added {range}, with room for {} nodes", range.capacity())
             }

@@ -124,7 +124,7 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
         | ("authorization.k8s.io", "subjectaccessreviews" | "localsubjectaccessreviews", "") => {
             verb == "create"
         }
-        ("networking.k8s.io", "networkpolicies" | "ingresses" | "ingressclasses", "")
+        ("networking.k8s.io", "networkpolicies" | "ingresses" | "ingressclasses" | "servicecidrs", "")
         | ("", "namespaces", "") => read,
         // A node must see that a Middleware of an Ingress only redirects.
         ("traefik.io" | "traefik.containo.us", "middlewares", "") => read,

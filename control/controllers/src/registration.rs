@@ -9,7 +9,7 @@ use crate::{
     access::{accounttoken, aggregation, certificate, policystatus, resourcequota, rootca, serviceaccount},
     lifecycle::{crd, eviction, expiry, flowschema, garbage, migration, namespace, node, podgc},
     machinery::{Client, Controller, Metrics, Worker, supervise},
-    network::{endpointslice, gateway, ingress, ipaddress, loadbalancer, sleep},
+    network::{endpointslice, gateway, ingress, ipaddress, loadbalancer, servicecidr, sleep},
     scheduler, simulated_node,
     storage::{attach, localvolume, placement, snapshot, volume},
     workloads::{
@@ -95,6 +95,7 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("endpointslice", "endpointslice-controller", endpointslice::Controller::new);
     list.add("endpoints", "endpoint-controller", endpointslice::mirror::Controller::new);
     list.add("endpointslicemirroring", "endpointslicemirroring-controller", endpointslice::manual::Controller::new);
+    list.add("servicecidr", "service-cidrs-controller", |client| servicecidr::Controller::new(client, &config.pod_cidr, config.load_balancer_pool.as_ref()));
     list.add("sleep", "sleep-controller", sleep::Controller::new);
     list.add("storage-version-migration", "storage-version-migrator-controller", migration::Controller::new);
     list.add("policy-status", "validatingadmissionpolicy-status-controller", policystatus::Controller::new);

@@ -26,11 +26,12 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), S
 }
 
 fn claimed(service: &Value) -> BTreeSet<IpAddr> {
-    let external = list(service, "spec.externalIPs").iter().filter_map(Value::as_str);
+    let listed = ["spec.externalIPs", "spec.clusterIPs"].map(|path| list(service, path));
+    let listed = listed.into_iter().flatten().filter_map(Value::as_str);
     let balancers = list(service, "status.loadBalancer.ingress").iter();
-    external
+    listed
         .chain(balancers.map(|ingress| text(ingress, "ip")))
-        .chain([text(service, "spec.loadBalancerIP")])
+        .chain(["spec.loadBalancerIP", "spec.clusterIP"].map(|path| text(service, path)))
         .filter_map(|address| address.parse::<IpAddr>().ok())
         .map(|address| address.to_canonical())
         .collect()
@@ -43,10 +44,10 @@ mod tests {
     #[test]
     fn every_field_and_spelling_of_an_external_address_is_a_claim() {
         let service = serde_json::json!({
-            "spec": {"externalIPs": ["::ffff:192.0.2.1"], "loadBalancerIP": "192.0.2.2"},
+            "spec": {"externalIPs": ["::ffff:192.0.2.1"], "loadBalancerIP": "192.0.2.2", "clusterIPs": ["192.0.2.4"]},
             "status": {"loadBalancer": {"ingress": [{"hostname": "a"}, {"ip": "192.0.2.3"}]}},
         });
-        let expected = [1_u8, 2, 3].map(|last| IpAddr::from([192, 0, 2, last]));
+        let expected = [1_u8, 2, 3, 4].map(|last| IpAddr::from([192, 0, 2, last]));
         assert_eq!(claimed(&service), BTreeSet::from(expected));
     }
 }

@@ -6,7 +6,7 @@ use std::{net::Ipv4Addr, time::Duration};
 
 use futures::future::join_all;
 use serde_json::{Value, json};
-use skiff_protocol::names::{class_alias, cluster_dns};
+use skiff_protocol::names::{class_alias, cluster_dns, service_cidr::DEFAULT as DEFAULT_RANGE};
 use skiff_resources::{
     Part,
     kinds::{flow_control, ingress},
@@ -19,8 +19,6 @@ use crate::{Component, DualRange, status::Status};
 const INTERVAL: Duration = Duration::from_secs(60);
 /// Bounds the wait for an admission webhook or a quorum.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The name of the ServiceCIDR with the cluster's ranges.
-const DEFAULT_RANGE: &str = "kubernetes";
 /// The offset of the cluster DNS address in the IPv4 Service range.
 const DNS_OFFSET: u32 = 10;
 const NETWORKING: &str = "networking.k8s.io";

@@ -14,7 +14,7 @@ use k8s_openapi::api::{
     },
     discovery::v1::EndpointSlice,
     flowcontrol::v1::{FlowSchema, PriorityLevelConfiguration},
-    networking::v1::{IPAddress, Ingress, IngressClass},
+    networking::v1::{IPAddress, Ingress, IngressClass, ServiceCIDR},
     policy::v1::PodDisruptionBudget,
     rbac::v1::ClusterRole,
     storage::v1::{
@@ -149,6 +149,7 @@ caches! {
     replication_controllers: ReplicationController = Cache::default();
     resource_quotas: ResourceQuota = Cache::default();
     service_accounts: ServiceAccount = Cache::default();
+    service_cidrs: ServiceCIDR = Cache::default();
     services: Service = Cache::<Service>::default().indexed_by_labels(|service| service.spec.as_ref()?.selector.as_ref());
     stateful_sets: StatefulSet = Cache::default();
     storage_classes: StorageClass = Cache::default();

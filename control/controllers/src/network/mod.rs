@@ -5,4 +5,5 @@ pub mod gateway;
 pub mod ingress;
 pub mod ipaddress;
 pub mod loadbalancer;
+pub mod servicecidr;
 pub mod sleep;

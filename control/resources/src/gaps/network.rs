@@ -170,10 +170,10 @@ pub(super) const GAPS: &[Gap] = &[
         ..Gap::WARNED
     },
     Gap {
-        subjects: &[Kind("networking.v1.IPAddress"), Kind("networking.v1.ServiceCIDR")],
-        effect: "skiff does not implement Service IP allocation through API objects",
-        remedy: "choose the range with --service-cidr",
-        related: &["gate DisableAllocatorDualWrite MultiCIDRServiceAllocator"],
+        subjects: &[Kind("networking.v1.IPAddress")],
+        effect: "skiff creates these objects to show cluster IPs, and reserves no address for one that you create",
+        remedy: "reserve an address with a Service that names it as its clusterIP",
+        related: &["gate DisableAllocatorDualWrite"],
         ..Gap::WARNED
     },
     Gap {

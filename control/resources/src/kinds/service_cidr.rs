@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use serde_json::Value;
+use skiff_protocol::names::service_cidr::shows_acceptance;
 
 use super::declared::DeclaredStrategy;
 use crate::{
@@ -60,6 +61,17 @@ fn ranges(errors: &mut Errors, object: &Value, old: Option<&Value>) {
             errors.immutable(&path.index(i), Some(new), Some(old));
         }
         if cidrs.len() == before.len() {
+            return;
+        }
+        // Only a new range is checked for overlaps, and a cluster never gains a family.
+        let mut conditions = old.iter().flat_map(|old| list(old, "status.conditions"));
+        if conditions.any(|one| shows_acceptance(text(one, "type"), text(one, "status"), text(one, "reason")))
+        {
+            errors.invalid(
+                &path,
+                cidrs,
+                "the range is in use; create another ServiceCIDR for the second family",
+            );
             return;
         }
     }

@@ -16,6 +16,7 @@ pub mod peer;
 pub mod pki;
 pub mod pod_ranges;
 pub mod service;
+pub mod service_cidr;
 pub mod topology;
 
 #[cfg(test)]

@@ -1,23 +1,23 @@
 //! Service addresses and node ports: each is a key of its own, written and deleted in the transaction of the
 //! service, so that two writers can't get the same one.
 
+mod addresses;
 mod families;
 mod outside;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::IpAddr,
 };
 
 use bytes::Bytes;
-use ipnet::IpNet;
 use rand::RngExt;
 use serde_json::{Value, json};
 use skiff_resources::{FieldError, Resource};
 use skiff_store::{Compare, Op, Txn};
 
 use super::{Registry, Target, meta};
-use crate::status::{Status, invalid_value};
+use crate::status::Status;
 
 /// The addresses and ports that a write allocates and releases.
 #[derive(Debug, Default)]
@@ -26,6 +26,8 @@ pub(super) struct Allocation {
     released: Vec<Bytes>,
     /// The condition on [`outside::GUARD`], if the write adds an outside port.
     guard: Option<Compare>,
+    /// The conditions that the ServiceCIDRs of the new addresses are unchanged, and so not being deleted.
+    ranges: Vec<Compare>,
 }
 
 impl Allocation {
@@ -35,6 +37,7 @@ impl Allocation {
             txn.compare.push(Compare::Absent(key.clone()));
             txn.ops.push(Op::Put(key, crate::storage::plain(owner)));
         }
+        txn.compare.extend(self.ranges);
         for key in self.released {
             txn.ops.push(Op::Delete(key, None));
         }
@@ -152,12 +155,15 @@ impl Registry {
         if wants_address(new) {
             let mut addresses = addresses_of(new);
             for address in addresses.iter().filter(|address| !held.contains(address)) {
-                self.check_address(resource, new, address)?;
+                allocation
+                    .ranges
+                    .extend(self.check_address(resource, new, address)?);
                 allocation.taken.push((address_key(address), owner.to_owned()));
             }
             let families = new["spec"]["ipFamilies"].as_array().into_iter().flatten();
             for family in families.skip(addresses.len()) {
-                let address = self.free_address(family.as_str().unwrap_or_default())?;
+                let (address, guard) = self.free_address(family.as_str().unwrap_or_default())?;
+                allocation.ranges.extend(guard);
                 allocation.taken.push((address_key(&address), owner.to_owned()));
                 addresses.push(address);
             }
@@ -285,57 +291,6 @@ impl Registry {
         Ok(())
     }
 
-    /// The range of a family's service addresses.
-    fn service_range(&self, family: &str) -> Option<IpNet> {
-        let both = self.ranges.service_cidr;
-        if family == "IPv6" {
-            both.v6.map(IpNet::V6)
-        } else {
-            Some(IpNet::V4(both.v4))
-        }
-    }
-
-    fn check_address(&self, resource: &Resource, service: &Value, address: &str) -> Result<(), Status> {
-        let range = self.service_range(families::family_of(address));
-        let why = match (address.parse::<IpAddr>(), range) {
-            (Err(_), _) | (_, None) => "must be a valid IP address".to_owned(),
-            (Ok(ip), Some(range)) if !assignable_addresses(range).contains(&bits(ip)) => format!(
-                "failed to allocate IP {address}: the provided IP ({address}) is not in the valid range. The range \
-                 of valid IPs is {range}"
-            ),
-            _ if self.store().get(&address_key(address)).is_some() => {
-                format!("failed to allocate IP {address}: provided IP is already allocated")
-            }
-            _ => return Ok(()),
-        };
-        let given = &service["spec"]["clusterIPs"];
-        let error = invalid_value("spec.clusterIPs", format!("{given}: {why}"));
-        Err(Status::invalid(resource, meta::name(service), &[error]))
-    }
-
-    /// Returns a free service address. As in Kubernetes, the lower part of the range (up to 256 addresses) is
-    /// left for static assignment.
-    fn free_address(&self, family: &str) -> Result<String, Status> {
-        let full = || Status::internal("failed to allocate a serviceIP: range is full");
-        let range = self.service_range(family).ok_or_else(full)?;
-        let (first, last) = assignable_addresses(range).into_inner();
-        let reserved = ((last.saturating_sub(first) + 1) / 16).clamp(0, 256);
-        let text = |ip: u128| match range {
-            // The cast is lossless, because the number came from an IPv4 address.
-            IpNet::V4(_) => Ipv4Addr::from(ip as u32).to_string(),
-            IpNet::V6(_) => Ipv6Addr::from(ip).to_string(),
-        };
-        let free = |ip: &u128| self.store().get(&address_key(&text(*ip))).is_none();
-        let upper = first + reserved;
-        let mut rng = rand::rng();
-        (0..RANDOM_TRIES)
-            .map(|_| rng.random_range(upper..=last))
-            .find(free)
-            .or_else(|| (upper..=last).chain(first..upper).find(free))
-            .map(text)
-            .ok_or_else(full)
-    }
-
     fn free_port(&self, used: &BTreeSet<u16>) -> Result<u16, Status> {
         let range = self.ranges.node_ports.clone();
         let given_away = dynamic_ports(&range);
@@ -347,24 +302,6 @@ impl Registry {
             .or_else(|| given_away.clone().chain(range).find(free))
             .ok_or_else(|| Status::internal("failed to allocate a nodePort: range is full"))
     }
-}
-
-fn bits(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(ip) => ip.to_bits().into(),
-        IpAddr::V6(ip) => ip.to_bits(),
-    }
-}
-
-/// Returns the assignable addresses of a range: all but the network address and, for IPv4, the broadcast
-/// address.
-fn assignable_addresses(range: IpNet) -> std::ops::RangeInclusive<u128> {
-    let last = bits(range.broadcast());
-    let last = match range {
-        IpNet::V4(_) => last.saturating_sub(1),
-        IpNet::V6(_) => last,
-    };
-    bits(range.network()) + 1..=last
 }
 
 /// Returns the node ports that are allocated first; lower ones are left for static assignment. Source:

@@ -18,6 +18,7 @@ mod namespaces;
 mod oidc;
 mod policies;
 mod route_claims;
+mod service_cidrs;
 mod signers;
 mod views;
 mod webhook_server;

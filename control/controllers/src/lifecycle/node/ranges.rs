@@ -17,7 +17,8 @@ pub const MASKS: RangeInclusive<u8> = 16..=28;
 /// The prefix length of a node's IPv6 range.
 pub const MASK_V6: u8 = 64;
 
-/// Addresses that cannot be those of pods: "this network", loopback, link-local, multicast and reserved ones.
+/// Addresses that pods and Services cannot have: "this network", loopback, link-local, multicast and
+/// reserved ones.
 const SPECIAL: [&str; 7] = [
     "0.0.0.0/8",
     "127.0.0.0/8",
@@ -148,10 +149,7 @@ impl PodRange {
             return Err(Error::Families(*self, *first));
         }
         self.check_apart("pod range", existing.iter().flat_map(Self::networks))?;
-        self.check_apart(
-            "special-purpose range",
-            SPECIAL.iter().filter_map(|text| text.parse().ok()),
-        )
+        check_ordinary(&Vec::from_iter(self.networks()))
     }
 
     /// Checks that it shares no address with `others`, which are called `what`.
@@ -163,16 +161,31 @@ impl PodRange {
         what: &'static str,
         others: impl IntoIterator<Item = IpNet>,
     ) -> Result<(), Error> {
-        for other in others {
-            if let Some(own) = self
-                .networks()
-                .find(|own| own.contains(&other) || other.contains(own))
-            {
-                return Err(Error::Overlap(own, what, other));
-            }
-        }
-        Ok(())
+        check_apart(&Vec::from_iter(self.networks()), what, others)
     }
+}
+
+/// Checks that `networks` share no address with `others`, which are called `what`.
+pub(crate) fn check_apart(
+    networks: &[IpNet],
+    what: &'static str,
+    others: impl IntoIterator<Item = IpNet>,
+) -> Result<(), Error> {
+    for other in others {
+        if let Some(own) = networks
+            .iter()
+            .find(|own| own.contains(&other) || other.contains(*own))
+        {
+            return Err(Error::Overlap(*own, what, other));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that `networks` have only addresses that pods and Services can have.
+pub(crate) fn check_ordinary(networks: &[IpNet]) -> Result<(), Error> {
+    let special = SPECIAL.iter().filter_map(|text| text.parse().ok());
+    check_apart(networks, "special-purpose range", special)
 }
 
 /// Returns the ranges that the annotation lists.
