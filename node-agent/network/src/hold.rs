@@ -35,6 +35,7 @@ use tracing::warn;
 
 use crate::{
     Config, EgressMode,
+    added_ranges::AddedRanges,
     egress::{self, Egress, Outbound},
     log::Log,
     netlink::Refused,
@@ -97,6 +98,7 @@ pub(crate) struct Hold {
 /// Dials the destinations of pods.
 struct Gate {
     config: Config,
+    added: AddedRanges,
     uplink_address: IpAddr,
     egress: watch::Receiver<egress::Status>,
     outbound: Arc<Outbound>,
@@ -109,11 +111,13 @@ impl Hold {
     pub fn start(
         sockets: HoldSockets,
         config: &Config,
+        added: &AddedRanges,
         egress: &Egress,
         proxy: watch::Receiver<Option<Predialer>>,
     ) -> Self {
         let gate = Arc::new(Gate {
             config: config.clone(),
+            added: added.clone(),
             uplink_address: egress.uplink_address,
             egress: egress.status(),
             outbound: egress.outbound(),
@@ -166,7 +170,7 @@ impl Hold {
 
 impl Dial for Gate {
     async fn dial(&self, from: SocketAddr, to: SocketAddr) -> Verdict {
-        if self.config.service_cidr.contains(to.ip()) {
+        if self.config.service_cidr.contains(to.ip()) || self.added.has_service(to.ip()) {
             if !is_accepting() {
                 return Verdict::Release(None);
             }

@@ -32,6 +32,7 @@ mod peer_network;
 mod pod;
 pub mod policy;
 mod policy_file;
+mod redirect;
 mod restart;
 mod routes;
 mod stand_in;
@@ -81,6 +82,7 @@ pub use hold::HostAddresses;
 pub use node::mount_point;
 pub use peer_network::public_key;
 pub use pod::OwnSysctls;
+pub use redirect::Redirect;
 pub use routes::{HostNetwork, HostRoutes};
 pub use stand_in::stand_in_files;
 pub use translate::Translation;
@@ -199,6 +201,8 @@ async fn run_in_host<T: Send + 'static, E: Into<Error> + Send + 'static>(
 struct AttachedPod {
     namespace: Arc<Namespace>,
     routes: PodRoutes,
+    /// The redirects in the pod's namespace; `None` if it may have those of an earlier agent.
+    redirects: tokio::sync::Mutex<Option<Vec<Redirect>>>,
 }
 
 /// The node's pods, by their IPv4 addresses.
@@ -281,7 +285,7 @@ impl PodNetwork {
         let egress = Egress::start(&config, &added, &node, &host, &rules, groups, proxy.subscribe()).await?;
         let hold = sockets
             .ok()
-            .map(|sockets| Hold::start(sockets, &config, &egress, proxy.subscribe()));
+            .map(|sockets| Hold::start(sockets, &config, &added, &egress, proxy.subscribe()));
         let pods = Pods::default();
         let ranges = [config.pod_cidr.v4, config.cluster_cidr.v4];
         let started = Translation::start(&node, ranges, &added, &rules, Arc::clone(&pods));
@@ -334,10 +338,7 @@ impl PodNetwork {
             proxy,
             config,
         };
-        let added = network.added_ranges();
-        if !added.is_empty() {
-            network.apply_ranges(&[], &added).await?;
-        }
+        network.restore_ranges().await?;
         let kept = Arc::clone(&network.rules.read());
         if !kept.is_empty() {
             // The node namespace may be a new one.
@@ -452,6 +453,7 @@ impl PodNetwork {
         let attached = AttachedPod {
             namespace: Arc::clone(&pod),
             routes: routes.map_err(Error::of("enter the pod's namespace"))??,
+            redirects: tokio::sync::Mutex::new((is_new || !self.has_redirected()).then(Vec::new)),
         };
         self.pods.write().insert(address, Arc::new(attached));
         if self.peer_network.wire() != wire {
@@ -645,7 +647,9 @@ impl PodNetwork {
         *addresses = Addresses::new(self.config.pod_cidr.v4);
         for file in [
             ADDRESSES,
-            added_ranges::FILE,
+            added_ranges::PODS_FILE,
+            added_ranges::SERVICES_FILE,
+            redirect::MARK_FILE,
             stand_in::ROUTES,
             policy_file::NAME,
             policy_file::UNREADABLE,
@@ -690,11 +694,10 @@ impl Dialer for PodNetwork {
     /// Keeps the client's address wherever the backend's replies to it come back through the node namespace.
     fn source(&self, client: IpAddr, backend: IpAddr) -> Option<IpAddr> {
         let client = source::usable(client, backend).filter(|_| self.keeps_clients)?;
-        let is_pod = |address| self.is_inside(address) && !self.config.service_cidr.contains(address);
         let returns = match self.attached(backend) {
-            Some(pod) => is_pod(client) || !pod.routes.diverts(backend, client),
+            Some(pod) => self.is_pod_address(client) || !pod.routes.diverts(backend, client),
             // Another node accepts and answers only this node's own addresses.
-            None => self.has(client) && is_pod(backend) && !self.has(backend),
+            None => self.has(client) && self.is_pod_address(backend) && !self.has(backend),
         };
         returns.then_some(client)
     }

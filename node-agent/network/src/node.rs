@@ -140,16 +140,25 @@ pub(crate) fn set_up(config: &Config, node: PodAddress) -> Result<(), Refused> {
         link::add_address(LOOPBACK, GATEWAY.into(), 32, AddressScope::Link),
     ];
     requests.extend(node.all().map(own_address));
-    let services = |range: IpNet| Route {
+    requests.extend(
+        config
+            .service_cidr
+            .all()
+            .map(|range| service_route(range).request()),
+    );
+    let pods = config.pod_cidr.all().chain(config.cluster_cidr.all());
+    requests.extend(pods.map(|range| unreachable(range).request()));
+    link::ensure(&requests)
+}
+
+/// The route that makes all addresses of a Service range local.
+pub(crate) fn service_route(range: IpNet) -> Route {
+    Route {
         kind: RouteType::Local,
         device: Some(LOOPBACK),
         table: LOCAL,
         ..Route::new(range.trunc())
-    };
-    requests.extend(config.service_cidr.all().map(|range| services(range).request()));
-    let pods = config.pod_cidr.all().chain(config.cluster_cidr.all());
-    requests.extend(pods.map(|range| unreachable(range).request()));
-    link::ensure(&requests)
+    }
 }
 
 /// The route of pods that are gone, or on nodes without a tunnel: refused at once instead of going out to the

@@ -16,7 +16,7 @@ use parking_lot::RwLock;
 use skiff_netns_proxy::netns::Namespace;
 use skiff_support::AtomicFile;
 
-use crate::{Error, HostRoutes, PodNetwork, added_ranges, egress::host, nftables, node, pod};
+use crate::{Error, HostRoutes, PodNetwork, egress::host, nftables, node, pod};
 
 /// The name of the routes file, which has lines of `host CIDR`, then of `cluster CIDR`. Pods that an earlier
 /// release started read it too.
@@ -92,7 +92,7 @@ impl PodNetwork {
             return Ok(());
         }
         let failed = Error::of("write the routes of hostNetwork pods");
-        let cluster = added_ranges::networks(&[&self.config.ranges()[..], &self.added.get()].concat());
+        let cluster = self.cluster_networks();
         let host = self
             .host
             .run(HostRoutes::read)

@@ -11,6 +11,7 @@ use kube::{
     Api,
     runtime::watcher::{self, Event},
 };
+use parking_lot::Mutex;
 use skiff_netns_proxy::dns::{
     Dns,
     custom::{self, Cluster, Custom},
@@ -32,29 +33,44 @@ use crate::{
 const FILE: &str = "coredns-custom.json";
 
 /// Applies the saved configuration, and follows the ConfigMap in the background.
-pub(crate) fn start(context: &Context, network: &PodNetwork, dns: Arc<Dns>) {
+pub(crate) fn start(context: &Context, network: &Arc<PodNetwork>, dns: Arc<Dns>) {
     let config = &context.config;
     let client = &context.node.client;
-    let loader = Loader {
+    let mut changes = network.range_changes();
+    let mut loader = Loader {
+        valid: None,
         file: config.data_dir.join(FILE),
         cluster: Cluster {
             domain: config.cluster_domain.clone(),
             dns: config.cluster_dns.into(),
-            ranges: config
-                .service_cidr
-                .all()
-                .chain(config.cluster_cidr.all())
-                .collect(),
+            ranges: network.cluster_networks(),
             sources: network.node_address().all().collect(),
         },
     };
     if let Some(custom) = in_place(|| loader.restore()) {
         dns.set_custom(custom);
     }
+    let loader = Arc::new(Mutex::new(loader));
+    context.tasks.spawn({
+        let (loader, dns, network) = (Arc::clone(&loader), Arc::clone(&dns), Arc::downgrade(network));
+        // A server in an added range is asked through the pod network.
+        async move {
+            while changes.changed().await.is_ok()
+                && let Some(network) = network.upgrade()
+            {
+                let mut loader = loader.lock();
+                loader.cluster.ranges = network.cluster_networks();
+                if let Some(custom) = in_place(|| loader.current()) {
+                    dns.set_custom(custom);
+                }
+            }
+        }
+    });
     let problems = context.problems.clone();
     context
         .tasks
         .spawn(follow(Api::namespaced(client.clone(), NAMESPACE), move |map| {
+            let mut loader = loader.lock();
             let (custom, problem) = in_place(|| loader.load(map));
             if let Some(custom) = custom {
                 dns.set_custom(custom);
@@ -83,17 +99,24 @@ pub(crate) async fn follow(api: Api<ConfigMap>, apply: impl Fn(ConfigMap)) {
 struct Loader {
     file: PathBuf,
     cluster: Cluster,
+    /// The data of the last valid version.
+    valid: Option<BTreeMap<String, String>>,
 }
 
 impl Loader {
     /// Reads the saved configuration. An unreadable one counts as absent, because the API has the original.
-    fn restore(&self) -> Option<Custom> {
+    fn restore(&mut self) -> Option<Custom> {
         let map: ConfigMap = serde_json::from_slice(&fs::read(&self.file).ok()?).ok()?;
-        Some(custom::parse(&map.data?, &self.cluster).ok()?.0)
+        self.valid = map.data;
+        self.current()
+    }
+
+    fn current(&self) -> Option<Custom> {
+        Some(custom::parse(self.valid.as_ref()?, &self.cluster).ok()?.0)
     }
 
     /// Returns and saves the configuration if it is valid. All its faults are reported as one problem.
-    fn load(&self, map: ConfigMap) -> (Option<Custom>, Option<Problem>) {
+    fn load(&mut self, map: ConfigMap) -> (Option<Custom>, Option<Problem>) {
         let uid = map.metadata.uid.unwrap_or_default();
         let data = map.data.unwrap_or_default();
         let problem = |reason: &'static str, message: String| {
@@ -113,6 +136,7 @@ impl Loader {
             Ok(parsed) => parsed,
             Err(error) => return (None, refuse(error.to_string())),
         };
+        self.valid = Some(data.clone());
         if let Err(error) = self.save(data) {
             warn!(%error, path = ?self.file, "failed to save the custom DNS configuration");
         }
@@ -150,7 +174,8 @@ mod tests {
     #[test]
     fn only_a_valid_version_replaces_the_saved_one() {
         let dir = tempfile::tempdir().unwrap();
-        let loader = Loader {
+        let mut loader = Loader {
+            valid: None,
             file: dir.path().join(FILE),
             cluster: Cluster {
                 domain: "cluster.local".into(),
@@ -159,24 +184,24 @@ mod tests {
                 sources: Vec::new(),
             },
         };
-        let load = |map: Value| {
+        let load = |loader: &mut Loader, map: Value| {
             let (custom, problem) = loader.load(serde_json::from_value(map).unwrap());
             (custom.is_some(), problem.map(|problem| problem.reason))
         };
         fs::write(&loader.file, "{\"da").unwrap();
         assert!(loader.restore().is_none());
         assert_eq!(
-            load(json!({"data": {"a.override": "log"}})),
+            load(&mut loader, json!({"data": {"a.override": "log"}})),
             (true, Some("IgnoredDNSConfig"))
         );
         for bad in [
             json!({"data": {"a.override": "}"}}),
             json!({"binaryData": {"a.override": "//4="}}),
         ] {
-            assert_eq!(load(bad), (false, Some("InvalidDNSConfig")));
+            assert_eq!(load(&mut loader, bad), (false, Some("InvalidDNSConfig")));
             assert!(loader.restore().is_some());
         }
-        assert_eq!(load(json!({})), (true, None));
+        assert_eq!(load(&mut loader, json!({})), (true, None));
         assert!(!loader.file.exists());
     }
 }

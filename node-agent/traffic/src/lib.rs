@@ -255,6 +255,9 @@ impl Traffic {
         self.services
             .sleepers
             .note_pod(pod::uid(pod), pod::namespace(pod), Some(address.all().collect()));
+        let (uid, namespace) = (pod::uid(pod), pod::namespace(pod));
+        services::external_ips::add_pod(&self.context, &self.services, uid, namespace, address.v4.into())
+            .await;
         if is_new {
             let isolated = policy::isolate(&self.policies, address).await;
             isolated.map_err(AttachError::Policies)?;
@@ -277,6 +280,7 @@ impl Traffic {
     /// Frees the addresses of the pod with this UID, if it has any. If the network is not up, they are freed
     /// once it is.
     pub async fn free_addresses(&self, pod_uid: &str) {
+        self.services.redirects.forget_pod(pod_uid);
         let is_up = self.network_now().is_some();
         let context = Arc::clone(&self.context);
         let uid = pod_uid.to_owned();

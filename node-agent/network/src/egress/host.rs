@@ -67,7 +67,7 @@ pub(super) async fn grant_access(
     .await
 }
 
-/// Adds the host's routes to the added pod ranges, and removes those to ranges that are `gone`.
+/// Adds the host's routes to the added ranges, and removes those to ranges that are `gone`.
 pub(super) async fn update_ranges(
     config: &Config,
     names: &Names,

@@ -189,7 +189,7 @@ impl Egress {
         })
     }
 
-    /// Follows a change of the added pod ranges: `wanted` are all of them, `gone` those that were removed.
+    /// Follows a change of a list of added ranges: `wanted` are all of it, `gone` those that were removed.
     pub async fn update_ranges(
         &self,
         config: &Config,
@@ -204,7 +204,7 @@ impl Egress {
         {
             warn!(
                 error = skiff_support::chain(&error),
-                "the host's own processes do not reach the added pod ranges"
+                "the host's own processes do not reach the added ranges"
             );
         }
         Ok(())
@@ -340,7 +340,7 @@ impl Ipv4Egress {
     }
 }
 
-/// The last arguments of [`Relay::hand_over`], to install them again when the pod ranges change.
+/// The last arguments of [`Relay::hand_over`], to install them again when the added ranges change.
 type InstalledRules = HashMap<Family, (Vec<Rule>, Delivery)>;
 
 /// The settings and shared state of egress through sockets.
@@ -392,7 +392,7 @@ impl Relay {
     }
 
     /// Applies `prerouting` to a family's outbound traffic, and remembers the arguments for the next change
-    /// of the pod ranges.
+    /// of the added ranges.
     async fn hand_over(
         &self,
         family: Family,
@@ -497,8 +497,8 @@ impl InternalRanges {
         let ranges = self
             .ranges
             .into_iter()
-            .chain(self.added.get())
-            .flat_map(DualRange::all);
+            .flat_map(DualRange::all)
+            .chain(self.added.networks());
         ranges
             .filter(move |range| Family::of(range.addr()) == family)
             .map(|range| Rule::new().to(range.trunc()).accept())

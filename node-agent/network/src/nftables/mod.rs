@@ -188,12 +188,14 @@ pub(crate) enum Hook {
     Input,
     /// Packets from sockets of the namespace: priority and type of `filter`.
     Output,
+    /// The first packet of a connection from a socket of the namespace: after `dstnat`, type `nat`.
+    LateOutputNat,
 }
 
 impl Hook {
     fn kind(self) -> &'static str {
         match self {
-            Self::SourceNat | Self::DestinationNat => "nat",
+            Self::SourceNat | Self::DestinationNat | Self::LateOutputNat => "nat",
             _ => "filter",
         }
     }
@@ -203,7 +205,7 @@ impl Hook {
             Self::Raw | Self::EarlyPrerouting | Self::Prerouting | Self::DestinationNat => 0,
             Self::EarlyInput | Self::Input => 1,
             Self::Forward | Self::EarlyForward | Self::LateForward => 2,
-            Self::Output => 3,
+            Self::Output | Self::LateOutputNat => 3,
             Self::SourceNat => 4,
         }
     }
@@ -214,6 +216,7 @@ impl Hook {
             Self::EarlyPrerouting => -160,
             Self::Prerouting => -150,
             Self::DestinationNat => -100,
+            Self::LateOutputNat => -90,
             Self::EarlyForward | Self::EarlyInput => -5,
             Self::Forward | Self::Input | Self::Output => 0,
             Self::LateForward => 5,

@@ -1,6 +1,11 @@
 //! The nftables features for destination NAT: verdict maps and counters.
 
-use std::{collections::HashMap, io, net::SocketAddrV4, time::Duration};
+use std::{
+    collections::HashMap,
+    io,
+    net::{SocketAddr, SocketAddrV4},
+    time::Duration,
+};
 
 use netlink_packet_core::NLM_F_CREATE;
 
@@ -222,15 +227,15 @@ impl Rule {
     }
 
     /// Translates the connection's destination to `to`.
-    pub fn translate_to(self, to: SocketAddrV4) -> Self {
+    pub fn translate_to(self, to: SocketAddr) -> Self {
         const DESTINATION: u32 = 1;
         let registers = Attributes::default()
             .number(1, DESTINATION)
-            .number(2, Family::V4.number().into())
-            .number(3, PARTS[0])
-            .number(5, PARTS[1]);
-        self.load(PARTS[0], &to.ip().octets())
-            .load(PARTS[1], &to.port().to_be_bytes())
+            .number(2, Family::of(to.ip()).number().into())
+            .number(3, REGISTER)
+            .number(5, super::OTHER_REGISTER);
+        self.load(REGISTER, &super::octets(to.ip()))
+            .load(super::OTHER_REGISTER, &to.port().to_be_bytes())
             .with("nat", registers)
     }
 

@@ -48,6 +48,7 @@ use socket2::{Domain, Socket, Type};
 use tokio::sync::Mutex;
 use tracing::{debug, warn};
 
+pub(crate) use self::table::protocol_number;
 use crate::{
     Pods,
     added_ranges::AddedRanges,
@@ -264,7 +265,7 @@ impl Translator for Translation {
             // UDP takes the tunnel in any case, and translation keeps the pod's source address, which
             // policies match.
             Protocol::Udp => {
-                self.pods.contains(&v4) || self.all_pods.contains(&v4) || self.added.contains(backend)
+                self.pods.contains(&v4) || self.all_pods.contains(&v4) || self.added.has_pod(backend)
             }
         }
     }

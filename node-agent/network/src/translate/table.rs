@@ -77,7 +77,7 @@ pub(super) fn number(front: Front) -> u32 {
     hash.max(kept_clients::MARK + 1)
 }
 
-pub(super) fn protocol_number(protocol: Protocol) -> u8 {
+pub(crate) fn protocol_number(protocol: Protocol) -> u8 {
     match protocol {
         Protocol::Tcp => libc::IPPROTO_TCP as u8,
         Protocol::Udp => libc::IPPROTO_UDP as u8,
@@ -315,7 +315,7 @@ fn to_backend(number: u32, protocol: u8, backend: SocketAddrV4) -> Chain {
                 .protocol(protocol)
                 .count()
                 .mark_connection(number)
-                .translate_to(backend),
+                .translate_to(backend.into()),
         ],
     }
 }

@@ -21,6 +21,8 @@ pub enum Purpose {
     Tunnel,
     /// The relay between nodes.
     Relay,
+    /// The health checks of the Service proxy.
+    ProxyHealth,
     /// A program of the machine has the port on loopback, and pods reach it there.
     SharedWithPods,
 }

@@ -27,6 +27,8 @@ use crate::{config::Config, context::Context, peers};
 /// The API's default port, which is reserved on every node because a server may be started beside it at any
 /// time.
 const DEFAULT_API_PORT: u16 = 6443;
+/// The port at which kube-proxy answers the health checks of load balancers.
+pub(crate) const PROXY_HEALTH_PORT: u16 = 10256;
 /// The owner of the ports that [`follow_registries`] reserves.
 pub(super) const REGISTRIES: &str = "registries";
 /// The least time between two lookups of the registries' names.
@@ -104,6 +106,7 @@ fn configured(config: &Config) -> Vec<Claim> {
     let mut claims = vec![
         Claim::new(Role::Own(Purpose::Tunnel), Protocol::Udp, None, tunnel),
         tcp(None, tunnel, Purpose::Relay),
+        tcp(None, PROXY_HEALTH_PORT, Purpose::ProxyHealth),
     ];
     let servers = own.servers.iter().chain([&DEFAULT_API_PORT]);
     claims.extend(servers.map(|port| tcp(None, *port, Purpose::Api)));

@@ -173,13 +173,18 @@ pub(crate) async fn check_registry(
     let having = having
         .ok_or_else(|| UntrustedRegistry::Unknown("the node has not reached the API yet".to_owned()))?;
     let config = &context.config;
+    let network = context.network_now();
+    let is_pod = config.cluster_cidr.contains(ip)
+        || network.as_ref().is_some_and(|network| network.is_pod_address(ip));
+    let is_service =
+        config.service_cidr.contains(ip) || network.is_some_and(|network| network.is_service_address(ip));
     let place = if leads_to_switch {
         Place::Switch
     } else if !having.is_empty() {
         Place::Nodes(&having)
-    } else if !config.rootless && config.cluster_cidr.contains(ip) {
+    } else if !config.rootless && is_pod {
         Place::Pod
-    } else if !config.rootless && config.service_cidr.contains(ip) {
+    } else if !config.rootless && is_service {
         Place::ClusterIp
     } else {
         Place::Other

@@ -239,6 +239,7 @@ impl Refusal {
             Role::Own(Purpose::Forwarder) => "the API forwarder".to_owned(),
             Role::Own(Purpose::Tunnel) => "the tunnel between nodes".to_owned(),
             Role::Own(Purpose::Relay) => "the relay between nodes".to_owned(),
+            Role::Own(Purpose::ProxyHealth) => "the health checks of the Service proxy".to_owned(),
             Role::Own(Purpose::SharedWithPods) => "the program that --host-loopback-port names".to_owned(),
             Role::Registry => "a registry or mirror of the node; an administrator can allow a Service there with --registry-service".to_owned(),
             Role::Ingress(_) | Role::ConfiguredIngress(_) => "the built-in Ingress".to_owned(),

@@ -2,7 +2,7 @@
 //! external traffic policy is `Local`.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     io,
     net::{IpAddr, SocketAddr},
     sync::{
@@ -27,11 +27,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// More than any load balancer's request.
 const MAX_HEADER_BYTES: usize = 8192;
 
+/// One task for each address of a port, with the permit for its listener.
+pub(super) type Listeners = Vec<(Task, Permit)>;
+/// Returns the whole response to a request for a path.
+pub(super) type Responder = Arc<dyn Fn(&str) -> String + Send + Sync>;
+
 struct HealthPort {
     port: u16,
     endpoints: Arc<AtomicUsize>,
-    /// One task for each address, with the permit for its listener.
-    _listeners: Vec<(Task, Permit)>,
+    _listeners: Listeners,
 }
 
 /// The health-check ports that are listened on.
@@ -44,12 +48,7 @@ pub(super) struct HealthPorts {
 
 impl HealthPorts {
     /// Creates ports that listen only where node ports do: at `addresses`, or everywhere if that is empty.
-    pub fn new(mut addresses: Vec<IpAddr>) -> Self {
-        if addresses.iter().any(IpAddr::is_unspecified) {
-            addresses.clear();
-        }
-        addresses.sort_unstable();
-        addresses.dedup();
+    pub fn new(addresses: Vec<IpAddr>) -> Self {
         Self {
             by_service: HashMap::new(),
             addresses,
@@ -74,18 +73,10 @@ impl HealthPorts {
             return Ok(());
         }
         self.by_service.remove(name);
-        let mut addresses = Vec::from_iter(self.addresses.iter().map(|ip| SocketAddr::new(*ip, port)));
-        if addresses.is_empty() {
-            addresses.push(everywhere(port));
-        }
         let endpoints = Arc::new(AtomicUsize::new(endpoints));
-        let mut listeners = Vec::new();
-        for address in addresses {
-            let permit = DESCRIPTORS.take(Pool::Listeners, Holder::namespace_of(name), 1);
-            let permit = permit.map_err(|error| (address, io::Error::from(error)))?;
-            let accepting = accept(listen(address).await?, name.to_owned(), Arc::clone(&endpoints));
-            listeners.push((Task::serve(accepting), permit));
-        }
+        let (service, count) = (name.to_owned(), Arc::clone(&endpoints));
+        let respond = move |_: &str| answer(&service, count.load(Relaxed));
+        let listeners = open(&self.addresses, port, name, Arc::new(respond)).await?;
         let health = HealthPort {
             port,
             endpoints,
@@ -96,16 +87,39 @@ impl HealthPorts {
     }
 }
 
+/// Listens for `owner` at `addresses`, or everywhere if there are none.
+pub(super) async fn open(
+    addresses: &[IpAddr],
+    port: u16,
+    owner: &str,
+    respond: Responder,
+) -> Result<Listeners, (SocketAddr, io::Error)> {
+    let mut sockets = BTreeSet::from_iter(addresses.iter().map(|ip| SocketAddr::new(*ip, port)));
+    if sockets.is_empty() || addresses.iter().any(IpAddr::is_unspecified) {
+        sockets = BTreeSet::from([everywhere(port)]);
+    }
+    let mut listeners = Vec::new();
+    for address in sockets {
+        let permit = DESCRIPTORS.take(Pool::Listeners, Holder::namespace_of(owner), 1);
+        let permit = permit.map_err(|error| (address, io::Error::from(error)))?;
+        let accepting = accept(listen(address).await?, Arc::clone(&respond));
+        listeners.push((Task::serve(accepting), permit));
+    }
+    Ok(listeners)
+}
+
 /// Answers the health checks of one listener.
-async fn accept(listener: TcpListener, service: String, endpoints: Arc<AtomicUsize>) {
+async fn accept(listener: TcpListener, respond: Responder) {
     loop {
         match listener.accept().await {
             Ok((stream, from)) => {
                 let Ok(permit) = DESCRIPTORS.take(Pool::Monitoring, Holder::outside(from.ip()), 1) else {
                     continue;
                 };
-                let answer = answer(&service, endpoints.load(Relaxed));
-                tokio::spawn(timeout(REQUEST_TIMEOUT, serve(stream, answer, permit)));
+                tokio::spawn(timeout(
+                    REQUEST_TIMEOUT,
+                    serve(stream, Arc::clone(&respond), permit),
+                ));
             }
             Err(error) => {
                 debug!(%error, "a health check was not accepted");
@@ -154,28 +168,36 @@ fn answer(service: &str, endpoints: usize) -> String {
         "localEndpoints": endpoints,
         "serviceProxyHealthy": true,
     });
-    let body = body.to_string();
-    let status = if endpoints > 0 {
+    let weight = format!("X-Load-Balancing-Endpoint-Weight: {endpoints}\r\n");
+    response(endpoints > 0, &weight, &body)
+}
+
+/// Returns a response with a JSON body. Each line of `headers` ends with CRLF.
+pub(super) fn response(is_healthy: bool, headers: &str, body: &serde_json::Value) -> String {
+    let status = if is_healthy {
         "200 OK"
     } else {
         "503 Service Unavailable"
     };
+    let body = body.to_string();
     format!(
         "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nX-Content-Type-Options: nosniff\r\n\
-         X-Load-Balancing-Endpoint-Weight: {endpoints}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
+         {headers}Content-Length: {}\r\nConnection: close\r\n\r\n{body}",
         body.len()
     )
 }
 
-/// Answers one request, regardless of its method and path.
-async fn serve(mut stream: TcpStream, answer: String, _permit: Permit) -> io::Result<()> {
+/// Answers one request, regardless of its method.
+async fn serve(mut stream: TcpStream, respond: Responder, _permit: Permit) -> io::Result<()> {
     let mut request = Vec::new();
     while !request.windows(4).any(|end| end == b"\r\n\r\n") {
         if request.len() > MAX_HEADER_BYTES || stream.read_buf(&mut request).await? == 0 {
             return Ok(());
         }
     }
-    stream.write_all(answer.as_bytes()).await?;
+    let request = String::from_utf8_lossy(&request);
+    let path = request.split([' ', '?']).nth(1).unwrap_or_default();
+    stream.write_all(respond(path).as_bytes()).await?;
     stream.shutdown().await
 }
 

@@ -7,6 +7,7 @@ mod balancer;
 pub(crate) mod cache;
 pub(crate) mod claims;
 pub(crate) mod convert;
+pub(crate) mod external_ips;
 mod failures;
 #[cfg(test)]
 mod growth;
@@ -14,7 +15,9 @@ mod health;
 pub(crate) mod host_network;
 mod links;
 pub(crate) mod machine;
+mod proxy_health;
 mod queue;
+mod ranges;
 mod retry;
 mod selection;
 mod sleepers;
@@ -79,6 +82,7 @@ pub(crate) struct Table {
     services: RwLock<BTreeMap<String, Arc<Service>>>,
     synced: watch::Sender<bool>,
     pub sleepers: Sleepers,
+    pub redirects: external_ips::Redirects,
     pub host_pods: host_network::Requests,
     pub subscription: subscription::Subscription,
     pub gateway_subscription: subscription::Subscription,
@@ -92,6 +96,7 @@ impl Default for Table {
             services: RwLock::default(),
             synced: watch::Sender::new(false),
             sleepers: Sleepers::default(),
+            redirects: external_ips::Redirects::default(),
             host_pods: host_network::Requests::default(),
             subscription: subscription::Subscription::default(),
             gateway_subscription: subscription::Subscription::with_udp(),
@@ -115,6 +120,16 @@ impl Table {
     /// Returns the Services as last seen.
     pub fn all(&self) -> Vec<Arc<Service>> {
         self.services.read().values().cloned().collect()
+    }
+
+    /// Returns the Services of a namespace as last seen.
+    fn of_namespace(&self, namespace: &str) -> Vec<Arc<Service>> {
+        let prefix = format!("{namespace}/");
+        let services = self.services.read();
+        let own = services
+            .range(prefix.clone()..)
+            .take_while(|(key, _)| key.starts_with(&prefix));
+        own.map(|(_, service)| Arc::clone(service)).collect()
     }
 
     /// Returns a pod's service links. Waits for the first list of Services. `api` replaces the cluster
@@ -166,6 +181,9 @@ pub(crate) fn start(
 ) -> oneshot::Receiver<()> {
     let (announcer, announcing) = Announcer::start(Arc::clone(&context));
     let selection = Selection::new(&context, &table);
+    context
+        .tasks
+        .spawn_until_stop(external_ips::follow(Arc::clone(&context), Arc::clone(&table)));
     let task = run(
         Arc::clone(&context),
         table,
@@ -207,6 +225,8 @@ struct ServiceLoop {
     starting: Option<BTreeSet<String>>,
     /// Lasts until every Service has been applied once.
     loading: Option<Loading>,
+    proxy_health: proxy_health::ProxyHealth,
+    ranges: ranges::Ranges,
 }
 
 async fn run(
@@ -255,6 +275,8 @@ async fn run(
         listening: JoinSet::new(),
         starting: None,
         loading: Some(loading),
+        proxy_health: proxy_health::ProxyHealth::default(),
+        ranges: ranges::Ranges::default(),
     };
     state.relocate(state.cache.location.clone());
     let mut waiting = true;
@@ -287,6 +309,7 @@ async fn run(
                 state.dirty.extend(affected.filter(|name| state.cache.services.contains_key(name)));
             }
             () = table.sleepers.outdated.notified() => state.dirty.extend(table.sleepers.stale()),
+            () = state.ranges.changed() => {}
             () = table.host_pods.arrived.notified() => {}
             () = table.subscription.requested.notified() => {}
             () = table.gateway_subscription.requested.notified() => {}
@@ -327,6 +350,7 @@ impl ServiceLoop {
                 self.cache.services_listed = true;
                 self.table.services.write().clone_from(&self.cache.services);
                 self.table.synced.send_replace(true);
+                self.table.redirects.outdate_all();
             }
             Event::Apply(service) => {
                 let key = key(&service);
@@ -335,13 +359,18 @@ impl ServiceLoop {
                     .services
                     .write()
                     .insert(key.clone(), Arc::clone(&service));
-                self.cache.services.insert(key.clone(), service);
+                self.table.redirects.note_service(&service);
+                if let Some(old) = self.cache.services.insert(key.clone(), service) {
+                    self.table.redirects.note_service(&old);
+                }
                 self.dirty.insert(key);
             }
             Event::Delete(service) => {
                 let key = key(&service);
                 self.table.services.write().remove(&key);
-                self.cache.services.remove(&key);
+                if let Some(old) = self.cache.services.remove(&key) {
+                    self.table.redirects.note_service(&old);
+                }
                 self.dirty.insert(key);
             }
         }
@@ -409,7 +438,12 @@ impl ServiceLoop {
         let context = &self.context;
         let table = &self.table;
         let is_first = self.starting.is_none();
-        let dirty = std::mem::take(&mut self.dirty);
+        let mut dirty = std::mem::take(&mut self.dirty);
+        if let Some(network) = context.network_now() {
+            self.ranges
+                .update(context, &network, &self.cache, &mut dirty)
+                .await;
+        }
         for name in &dirty {
             self.queue.push(name);
             let service = self.cache.services.get(name);
@@ -515,6 +549,7 @@ impl ServiceLoop {
         self.applied.publish_notice(context, &self.cache.location);
         if changed {
             self.applied.publish_balancers(context, &self.cache.location);
+            self.proxy_health.note_update(context).await;
             let (namespace, name) = skiff_protocol::gateway::MARKER_SERVICE;
             let has_gateways = self.cache.services.contains_key(&format!("{namespace}/{name}"));
             table

@@ -12,12 +12,7 @@ use super::Table;
 impl Table {
     /// Returns whether a waking Service selects the pod.
     pub fn is_waking(&self, pod: &Pod) -> bool {
-        let prefix = format!("{}/", pod::namespace(pod));
-        let services = self.services.read();
-        let mut own = services
-            .range(prefix.clone()..)
-            .take_while(|(key, _)| key.starts_with(&prefix));
-        own.any(|(_, service)| {
+        self.of_namespace(pod::namespace(pod)).iter().any(|service| {
             let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
             let has = |(key, value)| pod.labels().get::<String>(key) == Some(value);
             selector.is_some_and(|selector| selector.iter().all(has)) && is_asleep_or_waking(service)

@@ -1,6 +1,7 @@
 //! Multi-node clusters, on hosts in an isolated network.
 
 mod across;
+mod addresses;
 mod dual;
 mod host;
 mod host_network;
@@ -264,13 +265,17 @@ fn everybody_reaches(pair: &Pair, ns: &Namespace<'_>, here: &str, there: &str) -
 
 /// Returns a web server's response to a client in a network namespace.
 fn get(from: &Netns, address: &str) -> Result<String> {
+    get_path(from, address, "/")
+}
+
+fn get_path(from: &Netns, address: &str, path: &str) -> Result<String> {
     use std::io::{Read as _, Write as _};
     let address = address.parse()?;
     from.inside(|| {
         let patience = std::time::Duration::from_secs(10);
         let mut stream = std::net::TcpStream::connect_timeout(&address, patience)?;
         stream.set_read_timeout(Some(patience))?;
-        stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
+        stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer)?;
         ensure!(!answer.is_empty(), "no answer");

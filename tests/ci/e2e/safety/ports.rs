@@ -88,6 +88,7 @@ fn services_and_host_ports_cannot_take_the_ports_of_skiff(user: User) -> Result<
         ("configured", "TCP", CONFIGURED, "the API server"),
         ("usual", "TCP", 6443, "the API server"),
         ("kubelet", "TCP", 10250, "the kubelet endpoint"),
+        ("health", "TCP", 10256, "the health checks of the Service proxy"),
         ("tunnel", "UDP", 51820, "the tunnel"),
         ("relay", "TCP", 51820, "the relay"),
     ];

@@ -108,12 +108,15 @@ impl Watches {
         hosts.extend(self.services.borrow().as_ref()?);
         // The addresses of this machine are unknown after a failed read, which the next check repeats.
         hosts.extend(LocalAddresses::read().ok()?.all().chain(context.config.router));
-        let mut pod_ranges = context.network_now()?.added_ranges();
+        let network = context.network_now()?;
+        let mut service_ranges = network.added_service_ranges();
+        service_ranges.extend(context.config.service_cidr.all());
+        let mut pod_ranges = network.added_ranges();
         pod_ranges.push(context.config.cluster_cidr);
         Some(Restrictions {
             hosts,
             pod_ranges,
-            service_range: context.config.service_cidr,
+            service_ranges,
             egress,
         })
     }

@@ -35,7 +35,7 @@ fn restrictions(specs: &[Value]) -> Restrictions {
             "10.42.0.0/16,fd42::/56".parse().unwrap(),
             "10.50.0.0/16".parse().unwrap(),
         ],
-        service_range: "10.43.0.0/16".parse().unwrap(),
+        service_ranges: vec!["10.43.0.0/16".parse().unwrap()],
         egress,
     }
 }

@@ -69,7 +69,7 @@ pub(super) struct Restrictions {
     /// The addresses that lead to a node: those of this machine, of all Nodes and of load balancers.
     pub hosts: BTreeSet<IpAddr>,
     pub pod_ranges: Vec<DualRange>,
-    pub service_range: DualRange,
+    pub service_ranges: Vec<ipnet::IpNet>,
     /// By namespace, for those that have an egress policy.
     pub egress: HashMap<String, Egress>,
 }
@@ -151,7 +151,7 @@ impl Restrictions {
         if !is_permitted_outside(ip) || (name.purpose == Purpose::Backend && self.hosts.contains(&ip)) {
             return Err(Fault::Host);
         }
-        if self.is_pod(ip) || self.service_range.contains(ip) {
+        if self.is_pod(ip) || self.service_ranges.iter().any(|range| range.contains(&ip)) {
             return Err(Fault::Cluster);
         }
         self.check_egress(name, Peer::Outside(ip), &(port..=port))

@@ -218,7 +218,6 @@ impl Selection {
     /// Returns the function by which DNS asks for the endpoints at the address of a pod or node.
     pub fn address_fetcher(&self) -> AddressFetcher {
         let requests = Arc::clone(&self.requests);
-        let services = self.context.config.service_cidr;
         let network = self
             .context
             .network_now()
@@ -226,8 +225,7 @@ impl Selection {
             .map(Arc::downgrade)
             .unwrap_or_default();
         Box::new(move |address, is_node| {
-            let may_be_endpoint =
-                is_node || network.upgrade()?.is_inside(address) && !services.contains(address);
+            let may_be_endpoint = is_node || network.upgrade()?.is_pod_address(address);
             if may_be_endpoint {
                 requests.address(address)
             } else {

@@ -1,0 +1,199 @@
+//! Lets pods reach the `externalIPs` that no node has, for the Services of their own namespace.
+//!
+//! kube-proxy does that for all pods, so any tenant can take any address from all others (CVE-2020-8554).
+//! Here a Service redirects only its namespace's pods, and never from an address of the cluster or its nodes.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use k8s_openapi::api::core::v1::Service;
+use kube::ResourceExt as _;
+use parking_lot::Mutex;
+use skiff_pod_network::{PodNetwork, Redirect};
+use skiff_support::chain;
+use tokio::sync::Notify;
+use tracing::warn;
+
+use super::{Table, convert};
+use crate::{context::Context, ports::notice::KnownNode};
+
+/// The most pairs of an address and a port that are redirected for one namespace.
+const MAX_REDIRECTS: usize = 256;
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// The local pods, and the namespaces whose redirects may be outdated.
+#[derive(Debug, Default)]
+pub(crate) struct Redirects {
+    /// The namespace and the address of each pod, by its UID.
+    pods: Mutex<HashMap<String, (String, IpAddr)>>,
+    outdated: Mutex<BTreeSet<String>>,
+    changed: Notify,
+}
+
+impl Redirects {
+    /// Notes that a Service is or was as given. Call it once the table of Services has the change.
+    pub(super) fn note_service(&self, service: &Service) {
+        if convert::external_ips(service).next().is_some() {
+            self.outdate([service.namespace().unwrap_or_default()]);
+        }
+    }
+
+    /// Notes that anything may have changed.
+    pub(super) fn outdate_all(&self) {
+        let namespaces = Vec::from_iter(self.pods.lock().values().map(|(namespace, _)| namespace.clone()));
+        self.outdate(namespaces);
+    }
+
+    fn outdate(&self, namespaces: impl IntoIterator<Item = String>) {
+        self.outdated.lock().extend(namespaces);
+        self.changed.notify_one();
+    }
+
+    pub fn forget_pod(&self, uid: &str) {
+        self.pods.lock().remove(uid);
+    }
+}
+
+/// Gives a pod that has just been attached its redirects. A failure does not keep the pod from starting.
+pub(crate) async fn add_pod(context: &Context, table: &Table, uid: &str, namespace: &str, address: IpAddr) {
+    let redirects = &table.redirects;
+    redirects
+        .pods
+        .lock()
+        .insert(uid.to_owned(), (namespace.to_owned(), address));
+    let network = context.network().await;
+    if !update_pod(context, &network, table, uid, &mut Plan::default()).await {
+        redirects.outdate([namespace.to_owned()]);
+    }
+}
+
+/// Keeps the redirects of all local pods up to date.
+pub(super) async fn follow(context: Arc<Context>, table: Arc<Table>) {
+    let redirects = &table.redirects;
+    let mut nodes = context.nodes.subscribe();
+    let mut ranges = context.network().await.range_changes();
+    loop {
+        let outdated = std::mem::take(&mut *redirects.outdated.lock());
+        let mut pods: HashMap<String, Vec<String>> = HashMap::new();
+        for (uid, (namespace, _)) in &*redirects.pods.lock() {
+            if outdated.contains(namespace) {
+                pods.entry(namespace.clone()).or_default().push(uid.clone());
+            }
+        }
+        let mut must_retry = false;
+        for (namespace, uids) in pods {
+            let network = context.network().await;
+            let mut plan = Plan::default();
+            for uid in uids {
+                if !update_pod(&context, &network, &table, &uid, &mut plan).await {
+                    redirects.outdated.lock().insert(namespace.clone());
+                    must_retry = true;
+                }
+            }
+        }
+        let note_all = || {
+            table
+                .all()
+                .iter()
+                .for_each(|service| redirects.note_service(service))
+        };
+        tokio::select! {
+            () = redirects.changed.notified() => {}
+            Ok(()) = nodes.changed() => note_all(),
+            Ok(()) = ranges.changed() => note_all(),
+            () = tokio::time::sleep(RETRY_DELAY), if must_retry => {}
+        }
+    }
+}
+
+/// The redirects of a namespace, which are computed for the first of its pods. A later change outdates the
+/// namespace again.
+type Plan = Option<Vec<Redirect>>;
+
+/// Returns false if the kernel refused the pod's redirects.
+async fn update_pod(
+    context: &Context,
+    network: &PodNetwork,
+    table: &Table,
+    uid: &str,
+    plan: &mut Plan,
+) -> bool {
+    let Some((namespace, address)) = table.redirects.pods.lock().get(uid).cloned() else {
+        return true;
+    };
+    let wanted = || {
+        if plan.is_none() {
+            *plan = of_namespace(context, network, table, &namespace);
+        }
+        plan.clone()
+            .filter(|_| table.redirects.pods.lock().contains_key(uid))
+    };
+    let outcome = network.set_redirects(address, wanted).await;
+    if let Err(error) = &outcome {
+        warn!(
+            error = chain(error),
+            namespace, "a pod may not reach the external IPs of its namespace"
+        );
+    }
+    outcome.is_ok()
+}
+
+/// Returns `None` until the Services and the nodes are known. Meanwhile a pod keeps its redirects.
+fn of_namespace(context: &Context, network: &PodNetwork, table: &Table, namespace: &str) -> Plan {
+    if !*table.synced.borrow() {
+        return None;
+    }
+    let mut services = table.of_namespace(namespace);
+    services.retain(|service| convert::external_ips(service).next().is_some());
+    if services.is_empty() {
+        return Some(Vec::new());
+    }
+    let mut taken = BTreeSet::from_iter(
+        context
+            .nodes
+            .borrow()
+            .as_ref()?
+            .iter()
+            .flat_map(KnownNode::addresses),
+    );
+    taken.extend(context.machine_addresses());
+    let is_free = |ip: IpAddr| !taken.contains(&ip) && !network.is_inside(ip);
+    let all = services.iter().flat_map(|service| of_service(service, &is_free));
+    Some(all.take(MAX_REDIRECTS).collect())
+}
+
+fn of_service<'a>(
+    service: &'a Service,
+    is_free: &'a impl Fn(IpAddr) -> bool,
+) -> impl Iterator<Item = Redirect> {
+    let mut cluster_ips = convert::cluster_ips(service);
+    if convert::is_for_another_proxy(service) {
+        cluster_ips.clear();
+    }
+    let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    let ports = ports.filter_map(|port| {
+        Some((
+            convert::protocol(port.protocol.as_deref())?,
+            u16::try_from(port.port).ok()?,
+        ))
+    });
+    let ports = Vec::from_iter(ports);
+    let pairs = convert::external_ips(service)
+        .filter(|ip| is_free(*ip))
+        .filter_map(move |from| {
+            let to = cluster_ips.iter().find(|to| to.is_ipv4() == from.is_ipv4())?;
+            Some((from, *to))
+        });
+    pairs.flat_map(move |(from, to)| {
+        let redirect = move |(protocol, port)| Redirect {
+            protocol,
+            from: SocketAddr::new(from, port),
+            to,
+        };
+        ports.clone().into_iter().map(redirect)
+    })
+}
