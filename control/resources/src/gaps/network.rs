@@ -8,7 +8,7 @@ use super::{
     Subject::{Fields, Keys, Kind},
 };
 use crate::{
-    kinds::{ingress::BUILT_IN_CONTROLLER, service::TOPOLOGY},
+    kinds::ingress::BUILT_IN_CONTROLLER,
     value::{has, int, list, text},
 };
 
@@ -137,21 +137,6 @@ pub(super) const GAPS: &[Gap] = &[
         }),
         effect: "SCTP is not supported: skiff proxies only TCP and UDP",
         remedy: "set hostNetwork to listen on the node",
-        ..Gap::WARNED
-    },
-    Gap {
-        subjects: &[Keys("core.v1.Service", ANNOTATIONS, &TOPOLOGY)],
-        condition: Some(Condition {
-            holds: |mode, _| text(mode, "").eq_ignore_ascii_case("auto"),
-            description: "with the value `Auto`",
-            examples: &[r#"{"metadata": {"annotations": {"service.kubernetes.io/topology-mode": "Auto"}}}"#],
-            counterexamples: &[
-                r#"{"metadata": {"annotations": {"service.kubernetes.io/topology-mode": "Disabled"}}}"#,
-            ],
-        }),
-        effect: "not supported by skiff",
-        remedy: "use spec.trafficDistribution",
-        related: &["gate TopologyAwareHints"],
         ..Gap::WARNED
     },
     Gap {

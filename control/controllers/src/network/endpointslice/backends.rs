@@ -43,6 +43,8 @@ pub struct Backend {
     pub ready: bool,
     pub node: Option<String>,
     pub zone: Option<String>,
+    /// The zone whose clients it serves, under `topology-mode: Auto`.
+    pub for_zone: Option<String>,
     /// Name within a headless service.
     pub hostname: Option<String>,
 }
@@ -120,6 +122,7 @@ pub fn of(service: &Service, pods: &[Arc<Pod>], zone: &dyn Fn(&str) -> Option<St
                 terminating,
                 ready: publish_all || (serving && !terminating),
                 zone: node.as_deref().and_then(zone),
+                for_zone: None,
                 node,
                 hostname: hostname(service, pod),
                 address,

@@ -13,6 +13,7 @@ pub mod slices;
 mod tests;
 mod trigger;
 mod withdrawal;
+mod zones;
 
 use std::sync::Arc;
 
@@ -49,6 +50,7 @@ impl Controller {
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         listen(&client.caches, &queue);
+        zones::listen(&client.caches, &queue);
         queue_slices_of(MANAGER, &client.caches, &queue);
         Self {
             client,
@@ -80,7 +82,10 @@ impl Controller {
         };
         let pods = pods_of(caches, &service);
         self.queue.pace(&key, pods.len());
-        let backends = backends::of(&service, &pods, &zone);
+        let mut backends = backends::of(&service, &pods, &zone);
+        if zones::is_wanted(&service) {
+            zones::assign(&caches.nodes.all(), &mut backends.listed);
+        }
         let mut plan = withdrawal::plan(caches, &service, backends.listed, ours);
         if service.is_terminating() {
             // The garbage collector may be deleting the Service's slices.

@@ -234,15 +234,22 @@ fn slice_of(common: &ObjectMeta, (family, ports): &Group, endpoints: Vec<Endpoin
     }
 }
 
-/// Returns an endpoint's topology hints, by the Service's `trafficDistribution`. An endpoint that is not
-/// ready has none.
+/// Returns an endpoint's topology hints, by the Service's topology mode or `trafficDistribution`. An endpoint
+/// that is not ready has none.
 ///
 /// Source: Kubernetes, "Service", traffic distribution; KEP-3015 (`PreferSameNode` falls back to the zone).
 fn hints(service: &Service, backend: &Backend) -> Option<EndpointHints> {
-    let wanted = service.spec.as_ref()?.traffic_distribution.as_deref()?;
     if !backend.ready {
         return None;
     }
+    if super::zones::is_wanted(service) {
+        let name = backend.for_zone.clone()?;
+        return Some(EndpointHints {
+            for_zones: Some(vec![ForZone { name }]),
+            for_nodes: None,
+        });
+    }
+    let wanted = service.spec.as_ref()?.traffic_distribution.as_deref()?;
     let zone = backend.zone.clone().map(|name| vec![ForZone { name }]);
     let node = backend.node.clone().map(|name| vec![ForNode { name }]);
     let hints = EndpointHints {

@@ -1,7 +1,7 @@
 use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::{
-    core::v1::{Endpoints, Pod, Service},
+    core::v1::{Endpoints, Node, Pod, Service},
     discovery::v1::EndpointSlice,
 };
 use serde_json::{Value, json};
@@ -365,6 +365,41 @@ fn ready_endpoints_get_the_hints_of_the_traffic_distribution() {
             "{distribution}"
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_mode_auto_gives_hints_while_the_zones_have_enough_endpoints() {
+    let cluster = serving(service(|s| {
+        s["metadata"]["annotations"] = json!({"service.kubernetes.io/topology-mode": "Auto"});
+        s["spec"]["trafficDistribution"] = json!("PreferSameZone");
+    }))
+    .await;
+    let locate = |name: &str, zone: &str| {
+        cluster.api.change::<Node>("", name, |node| {
+            node["metadata"]["labels"]["topology.kubernetes.io/zone"] = json!(zone)
+        });
+    };
+    let hints = async || {
+        cluster.settle(LIMIT).await;
+        let endpoints = cluster
+            .api
+            .all::<EndpointSlice>()
+            .remove(0)
+            .endpoints
+            .into_iter()
+            .flatten();
+        json!(Vec::from_iter(
+            endpoints.map(|one| json!(one.hints)["forZones"][0]["name"].clone())
+        ))
+    };
+    cluster.node("n2", "8");
+    locate("n1", "a");
+    locate("n2", "b");
+    assert_eq!(hints().await, json!([null]));
+    cluster.api.put::<Pod>(pod("b", "10.0.0.2", 8080, true));
+    assert_eq!(hints().await, json!(["a", "b"]));
+    cluster.node("n3", "8");
+    assert_eq!(hints().await, json!([null, null]));
 }
 
 #[tokio::test(start_paused = true)]

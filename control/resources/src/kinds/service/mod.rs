@@ -3,8 +3,6 @@
 mod validate;
 mod warnings;
 
-pub(crate) use warnings::TOPOLOGY;
-
 use std::{
     collections::{HashMap, HashSet},
     hash::Hash,

@@ -6,8 +6,9 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 use skiff_protocol::names::load_balancer::SOURCE_RANGES;
+use skiff_protocol::names::topology;
 
-use super::{external, needs_cluster_ip, needs_health_port, warnings::TOPOLOGY};
+use super::{external, needs_cluster_ip, needs_health_port};
 use crate::{
     Part,
     kinds::endpoints::usable_ip,
@@ -307,11 +308,14 @@ fn source_range(errors: &mut Errors, path: &Path<'_>, range: &str) {
 fn annotations(errors: &mut Errors, object: &Value) {
     let path = Path::root("metadata.annotations");
     let annotation = |key: &str| object["metadata"]["annotations"][key].as_str();
-    if let [Some(mode), Some(hints)] = TOPOLOGY.map(annotation)
+    if let [Some(mode), Some(hints)] = topology::MODES.map(annotation)
         && mode != hints
     {
-        let detail = format!("must match annotations[{}] when both are specified", TOPOLOGY[1]);
-        errors.invalid(&path.key(TOPOLOGY[0]), mode, &detail);
+        let detail = format!(
+            "must match annotations[{}] when both are specified",
+            topology::MODES[1]
+        );
+        errors.invalid(&path.key(topology::MODES[0]), mode, &detail);
     }
     if let Some(ranges) = annotation(SOURCE_RANGES)
         && !has(object, "spec.loadBalancerSourceRanges")

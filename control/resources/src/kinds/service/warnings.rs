@@ -1,6 +1,7 @@
 //! Warnings about fields of a Service that have no effect.
 
 use serde_json::Value;
+use skiff_protocol::names::topology;
 
 use crate::{
     validate::Path,
@@ -8,15 +9,9 @@ use crate::{
     warn,
 };
 
-/// Annotations that ask for topology hints in proportion to each zone's CPUs.
-pub(crate) const TOPOLOGY: [&str; 2] = [
-    "service.kubernetes.io/topology-mode",
-    "service.kubernetes.io/topology-aware-hints",
-];
-
 pub(super) fn service(object: &Value) -> Vec<String> {
     let mut found = Vec::new();
-    let [mode, hints] = TOPOLOGY;
+    let [mode, hints] = topology::MODES;
     if object["metadata"]["annotations"][hints].is_string() {
         found.push(format!(
             "annotation {hints} is deprecated, please use {mode} instead"
