@@ -84,8 +84,8 @@ pub(crate) async fn wait_for_custom_dns(api: &Api<ConfigMap>) {
     }
 }
 
-/// Returns a client for lists and watches that waits out 403 and 404, the answers of a 0.1.0 server, instead
-/// of failing.
+/// Returns a client for lists and watches that waits out 403 and 404, the answers of an older server,
+/// instead of failing.
 pub(crate) fn waiting_client(client: Client) -> Client {
     let service = tower::service_fn(move |request: Request<Body>| {
         let client = client.clone();
@@ -106,7 +106,7 @@ pub(crate) fn waiting_client(client: Client) -> Client {
                     info!(
                         %status,
                         path = head.uri.path(),
-                        "the server does not offer Ingresses to this node; waiting for its upgrade"
+                        "the server does not offer this kind to this node; waiting for its upgrade"
                     );
                 }
                 tokio::time::sleep(skiff_support::backoff::jittered(UNAVAILABLE_DELAY)).await;

@@ -29,6 +29,7 @@ mod gateway;
 mod host_ports;
 mod http_ports;
 mod ingress;
+mod mirror;
 mod peers;
 mod pod_network;
 mod policy;

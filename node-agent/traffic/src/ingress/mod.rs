@@ -18,7 +18,6 @@ mod faults;
 mod groups;
 mod listeners;
 mod middlewares;
-mod mirror;
 mod patterns;
 mod secrets;
 mod shards;
@@ -44,13 +43,13 @@ use tokio::{sync::watch, task::block_in_place, time::Instant};
 pub(crate) use self::listeners::Status;
 use self::{
     compiler::Compiler, connector::Connector, external::Externals, groups::Groups, listeners::Listeners,
-    middlewares::Middlewares, mirror::Mirror, secrets::Secrets, shards::Shards, source::Source,
-    translate::Inputs,
+    middlewares::Middlewares, secrets::Secrets, shards::Shards, source::Source, translate::Inputs,
 };
 use crate::{
     annotation,
     context::Context,
     events::Finder,
+    mirror::Mirror,
     relay::ClusterDialer,
     services::{Table, subscription::Services},
 };

@@ -1,18 +1,11 @@
 //! Routes the accepted ServiceCIDRs. They are watched only once a Service has a cluster IP outside the first
 //! range, so most clusters pay nothing for them.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
-use futures::{StreamExt as _, stream::BoxStream};
 use ipnet::IpNet;
 use k8s_openapi::api::{core::v1::Service, networking::v1::ServiceCIDR};
-use kube::{
-    Api, ResourceExt as _,
-    runtime::watcher::{self, Event},
-};
+use kube::ResourceExt as _;
 use skiff_pod_network::PodNetwork;
 use skiff_protocol::names::service_cidr;
 use skiff_support::chain;
@@ -20,7 +13,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};
 
 use super::{ServiceCache, convert};
-use crate::context::Context;
+use crate::{context::Context, mirror::Mirror};
 
 /// The longest time for which the first list holds up the changes of Services.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,11 +21,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(super) struct Ranges {
-    events: Option<BoxStream<'static, Event<ServiceCIDR>>>,
-    /// The accepted networks of each ServiceCIDR, and those of a list that is not complete yet.
-    known: BTreeMap<String, Vec<IpNet>>,
-    listing: BTreeMap<String, Vec<IpNet>>,
-    /// Whether `known` is yet to be routed.
+    /// The accepted networks of each ServiceCIDR; `None` until they are needed.
+    mirror: Option<Mirror<ServiceCIDR, Vec<IpNet>>>,
+    /// Whether the mirror has a change that is yet to be routed.
     is_outdated: bool,
     retry: Option<Instant>,
 }
@@ -40,29 +31,12 @@ pub(super) struct Ranges {
 impl Ranges {
     /// Waits until [`Self::update`] has work. The call can be cancelled.
     pub async fn changed(&mut self) {
-        let Some(events) = &mut self.events else {
+        let Some(mirror) = &mut self.mirror else {
             return std::future::pending().await;
         };
-        loop {
-            let event = tokio::select! {
-                Some(event) = events.next() => event,
-                () = sleep_until(self.retry.unwrap_or_else(Instant::now)), if self.retry.is_some() => break,
-                else => return std::future::pending().await,
-            };
-            match event {
-                Event::Init => {
-                    self.listing.clear();
-                    continue;
-                }
-                Event::InitApply(range) => {
-                    self.listing.insert(range.name_any(), accepted_networks(&range));
-                    continue;
-                }
-                Event::InitDone => self.known = std::mem::take(&mut self.listing),
-                Event::Apply(range) => drop(self.known.insert(range.name_any(), accepted_networks(&range))),
-                Event::Delete(range) => drop(self.known.remove(&range.name_any())),
-            }
-            break;
+        tokio::select! {
+            () = mirror.changed() => {}
+            () = sleep_until(self.retry.unwrap_or_else(Instant::now)), if self.retry.is_some() => {}
         }
         self.retry = None;
         self.is_outdated = true;
@@ -83,14 +57,13 @@ impl Ranges {
                 .into_iter()
                 .any(|address| !first.contains(address))
         };
-        if self.events.is_none() {
+        if self.mirror.is_none() {
             let has_saved = !network.added_service_ranges().is_empty();
             let mut changed = dirty.iter().filter_map(|name| cache.services.get(name));
             if !has_saved && !changed.any(|service| is_outside(service)) {
                 return;
             }
-            let api = Api::all(context.node.client.clone());
-            self.events = Some(skiff_node_client::retry::watch(api, watcher::Config::default()));
+            self.mirror = Some(Mirror::new(context.node.client.clone(), accepted_networks));
             if !has_saved {
                 // The wait only spares the first Service an event about its address.
                 let _ = timeout(LIST_TIMEOUT, self.changed()).await;
@@ -99,7 +72,10 @@ impl Ranges {
         if !std::mem::take(&mut self.is_outdated) {
             return;
         }
-        let ranges = Vec::from_iter(BTreeSet::from_iter(self.known.values().flatten().copied()));
+        let Some(known) = self.mirror.as_ref().and_then(|mirror| mirror.objects.as_ref()) else {
+            return;
+        };
+        let ranges = Vec::from_iter(BTreeSet::from_iter(known.values().flatten().copied()));
         if ranges == network.added_service_ranges() {
             return;
         }
@@ -114,7 +90,7 @@ impl Ranges {
     }
 }
 
-fn accepted_networks(range: &ServiceCIDR) -> Vec<IpNet> {
+fn accepted_networks(range: ServiceCIDR) -> Vec<IpNet> {
     let mut conditions = range
         .status
         .iter()
@@ -124,6 +100,6 @@ fn accepted_networks(range: &ServiceCIDR) -> Vec<IpNet> {
     if !is_accepted || range.name_any() == service_cidr::DEFAULT {
         return Vec::new();
     }
-    let cidrs = range.spec.iter().flat_map(|spec| spec.cidrs.iter().flatten());
+    let cidrs = range.spec.and_then(|spec| spec.cidrs).into_iter().flatten();
     cidrs.filter_map(|cidr| cidr.parse().ok()).collect()
 }

@@ -39,11 +39,11 @@ use self::{
     lookup::Lookups,
     verdict::Restrictions,
 };
-use super::{
-    mirror::Mirror,
-    translate::{MAX_PROBLEMS, Plan},
+use super::translate::{MAX_PROBLEMS, Plan};
+use crate::{
+    context::Context, events::Problem, mirror::Mirror, ports::notice::KnownNode,
+    services::subscription::Services,
 };
-use crate::{context::Context, events::Problem, ports::notice::KnownNode, services::subscription::Services};
 
 /// The interval at which the addresses of this machine's interfaces are read.
 const ADDRESS_INTERVAL: Duration = Duration::from_secs(5);

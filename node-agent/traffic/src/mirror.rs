@@ -13,7 +13,7 @@ use crate::earlier_releases::waiting_client;
 
 /// Holds a summary `V` of each object, by `namespace/name` or by name. The watch starts at the first call of
 /// [`Self::changed`].
-pub(super) struct Mirror<K, V> {
+pub(crate) struct Mirror<K, V> {
     events: BoxStream<'static, Event<K>>,
     summarize: fn(K) -> V,
     listing: BTreeMap<String, V>,
