@@ -78,6 +78,16 @@ pub trait Object:
     fn has_finalizer(&self, name: &str) -> bool {
         self.metadata().finalizers.iter().flatten().any(|f| f == name)
     }
+    /// Adds or removes a finalizer. An object that is already as wanted stays unchanged.
+    fn set_finalizer(&mut self, name: &str, is_wanted: bool) {
+        if self.has_finalizer(name) != is_wanted {
+            let finalizers = self.metadata_mut().finalizers.get_or_insert_default();
+            finalizers.retain(|finalizer| finalizer != name);
+            if is_wanted {
+                finalizers.push(name.into());
+            }
+        }
+    }
     /// Whether its deletion has begun.
     fn is_terminating(&self) -> bool {
         self.metadata().deletion_timestamp.is_some()

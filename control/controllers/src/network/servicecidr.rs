@@ -86,10 +86,7 @@ impl Controller {
             self.set_ready(&range, "True", "Configured", message).await?;
         } else {
             let mut new = (*range).clone();
-            new.metadata
-                .finalizers
-                .get_or_insert_default()
-                .push(FINALIZER.to_owned());
+            new.set_finalizer(FINALIZER, true);
             self.client.patch_if_exists(&*range, &new, "").await?;
         }
         Ok(None)
@@ -129,9 +126,7 @@ impl Controller {
             return Ok(Some(IN_USE_PERIOD));
         }
         let mut new = range.clone();
-        if let Some(finalizers) = &mut new.metadata.finalizers {
-            finalizers.retain(|name| name != FINALIZER);
-        }
+        new.set_finalizer(FINALIZER, false);
         self.client.patch_if_exists(range, &new, "").await?;
         Ok(None)
     }
@@ -220,4 +215,41 @@ fn is_accepted(range: &ServiceCIDR) -> bool {
         .iter()
         .flat_map(|status| status.conditions.iter().flatten());
     conditions.any(|one| service_cidr::shows_acceptance(&one.type_, &one.status, &one.reason))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::Cluster;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_range_that_would_hide_a_load_balancer_or_a_node_is_refused() {
+        let mut cluster = Cluster::new();
+        cluster.pool = Some("192.0.2.10-192.0.2.20".parse().unwrap());
+        cluster.node("n1", "8");
+        cluster
+            .api
+            .change::<k8s_openapi::api::core::v1::Node>("", "n1", |node| {
+                node["status"]["addresses"] = json!([{"type": "InternalIP", "address": "198.51.100.7"}]);
+            });
+        let cases = [
+            ("pool", "192.0.2.16/28", "load balancer pool"),
+            ("node", "198.51.100.0/24", "node address"),
+            ("free", "192.0.2.32/28", "Cluster IPs are allocated"),
+        ];
+        for (name, cidr, _) in cases {
+            cluster
+                .api
+                .put::<ServiceCIDR>(json!({"metadata": {"name": name}, "spec": {"cidrs": [cidr]}}));
+        }
+        cluster.start();
+        cluster.settle(Duration::from_secs(30)).await;
+        for (name, _, message) in cases {
+            let range = cluster.api.one::<ServiceCIDR>("", name).unwrap();
+            assert_eq!(is_accepted(&range), name == "free", "{range:?}");
+            assert!(json!(range.status).to_string().contains(message), "{range:?}");
+        }
+    }
 }

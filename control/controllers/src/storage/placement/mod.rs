@@ -51,7 +51,7 @@ use self::{
     pass::Pass,
     timers::Timers,
     users::Removal,
-    volume::{Event, Volume, set_finalizer},
+    volume::{Event, Volume},
 };
 use super::{record, volume::matching};
 use crate::{
@@ -322,7 +322,7 @@ impl Controller {
     async fn hold(&self, pod: &Pod, is_held: bool) -> Result<(), Error> {
         if pod.has_finalizer(DRAIN_FINALIZER) != is_held && !(is_held && pod.is_terminating()) {
             let mut new = pod.clone();
-            set_finalizer(&mut new, DRAIN_FINALIZER, is_held);
+            new.set_finalizer(DRAIN_FINALIZER, is_held);
             self.client.patch(pod, &new, "").await?;
         }
         Ok(())

@@ -84,7 +84,7 @@ impl Volume {
         annotations.remove(DRAIN);
         annotations.extend(self.drain.clone().map(|value| (DRAIN.into(), value)));
         if !self.awaits_copies || (record::is_placed(&new) && !new.is_terminating()) {
-            set_finalizer(&mut new, COPIES_FINALIZER, self.awaits_copies);
+            new.set_finalizer(COPIES_FINALIZER, self.awaits_copies);
         }
         Some(new)
     }
@@ -229,16 +229,6 @@ impl Volume {
                 time: now,
                 node: ended.to,
             });
-        }
-    }
-}
-
-pub fn set_finalizer(object: &mut impl Object, name: &str, is_wanted: bool) {
-    if object.has_finalizer(name) != is_wanted {
-        let finalizers = object.metadata_mut().finalizers.get_or_insert_default();
-        finalizers.retain(|finalizer| finalizer != name);
-        if is_wanted {
-            finalizers.push(name.into());
         }
     }
 }

@@ -246,19 +246,14 @@ pub fn restorable(
 
 fn with_finalizer<T: Object>(object: &T, name: &str) -> T {
     let mut new = object.clone();
-    if !object.has_finalizer(name) && !object.is_terminating() {
-        new.metadata_mut()
-            .finalizers
-            .get_or_insert_default()
-            .push(name.into());
+    if !object.is_terminating() {
+        new.set_finalizer(name, true);
     }
     new
 }
 
 fn without_finalizer<T: Object>(object: &T, name: &str) -> T {
     let mut new = object.clone();
-    if let Some(finalizers) = &mut new.metadata_mut().finalizers {
-        finalizers.retain(|finalizer| finalizer != name);
-    }
+    new.set_finalizer(name, false);
     new
 }

@@ -12,16 +12,15 @@ pub async fn reconcile<T: Cached>(
     user: impl Future<Output = Result<Option<String>, Error>>,
 ) -> Outcome {
     let mut new = object.clone();
-    let finalizers = new.metadata_mut().finalizers.get_or_insert_default();
-    match (finalizers.iter().any(|f| f == finalizer), object.is_terminating()) {
+    match (object.has_finalizer(finalizer), object.is_terminating()) {
         // Admission adds it to new objects; this one was stored by an older release, or an update dropped it.
-        (false, false) => finalizers.push(finalizer.to_owned()),
+        (false, false) => new.set_finalizer(finalizer, true),
         (true, true) => {
             if let Some(user) = user.await? {
                 client.note_wait(queue, &object.key(), object, Some(Wait::of_deletion(&user)));
                 return Ok(None);
             }
-            finalizers.retain(|f| f != finalizer);
+            new.set_finalizer(finalizer, false);
         }
         _ => return Ok(None),
     }

@@ -51,12 +51,7 @@ impl Attempt {
 /// Builds a pod. `attempt` is `None` for a NonIndexed Job.
 pub fn new(job: &Job, spec: &JobSpec, attempt: Option<Attempt>) -> Pod {
     let mut pod = podcontrol::from_template(job, &spec.template);
-    if !is_tracked(&pod) {
-        pod.metadata
-            .finalizers
-            .get_or_insert_default()
-            .push(FINALIZER.into());
-    }
+    pod.set_finalizer(FINALIZER, true);
     let Some(Attempt {
         index,
         failures,
