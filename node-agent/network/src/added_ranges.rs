@@ -33,13 +33,13 @@ pub(crate) struct AddedRanges {
 }
 
 impl AddedRanges {
-    /// Reads what an earlier agent saved. Anything unreadable is learned from the API again.
-    pub fn load(dir: &Path) -> Self {
-        Self {
-            pods: load(&dir.join(PODS_FILE)),
-            services: load(&dir.join(SERVICES_FILE)),
+    /// Reads what an earlier agent saved. A line that a crash has garbled is learned from the API again.
+    pub fn load(dir: &Path) -> Result<Self, Error> {
+        Ok(Self {
+            pods: load(&dir.join(PODS_FILE))?,
+            services: load(&dir.join(SERVICES_FILE))?,
             changes: watch::Sender::default(),
-        }
+        })
     }
 
     /// Returns the networks of pods and of Services.
@@ -71,11 +71,16 @@ pub(crate) fn networks(ranges: &[DualRange]) -> Vec<IpNet> {
         .collect()
 }
 
-fn load<T: FromStr>(file: &Path) -> Arc<RwLock<Vec<T>>> {
-    let text = fs::read_to_string(file).unwrap_or_default();
-    Arc::new(RwLock::new(
+fn load<T: FromStr>(file: &Path) -> Result<Arc<RwLock<Vec<T>>>, Error> {
+    let bytes = match fs::read(file) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        Err(error) => return Err(Error::new(format!("read {file:?}"), error)),
+    };
+    let text = String::from_utf8_lossy(&bytes);
+    Ok(Arc::new(RwLock::new(
         text.lines().filter_map(|line| line.parse().ok()).collect(),
-    ))
+    )))
 }
 
 fn save(file: &Path, ranges: &[impl Display]) -> io::Result<()> {
@@ -179,5 +184,21 @@ impl PodNetwork {
         }
         self.added.changes.send_replace(());
         self.write_host_routes().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_cannot_be_read_is_not_an_empty_list() {
+        let dir = tempfile::tempdir().unwrap();
+        let networks = || AddedRanges::load(dir.path()).map(|added| added.networks());
+        assert_eq!(networks().unwrap(), []);
+        fs::write(dir.path().join(SERVICES_FILE), b"10.97.0.0/16\n\xff\0").unwrap();
+        assert_eq!(networks().unwrap(), ["10.97.0.0/16".parse::<IpNet>().unwrap()]);
+        fs::create_dir(dir.path().join(PODS_FILE)).unwrap();
+        assert!(networks().is_err());
     }
 }

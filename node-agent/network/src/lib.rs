@@ -280,7 +280,7 @@ impl PodNetwork {
             );
         });
         let groups = sockets.as_ref().ok().map(|sockets| sockets.groups);
-        let added = AddedRanges::load(&config.dir);
+        let added = AddedRanges::load(&config.dir)?;
         let proxy = watch::Sender::new(None);
         let egress = Egress::start(&config, &added, &node, &host, &rules, groups, proxy.subscribe()).await?;
         let hold = sockets
@@ -453,7 +453,7 @@ impl PodNetwork {
         let attached = AttachedPod {
             namespace: Arc::clone(&pod),
             routes: routes.map_err(Error::of("enter the pod's namespace"))??,
-            redirects: tokio::sync::Mutex::new((is_new || !self.has_redirected()).then(Vec::new)),
+            redirects: tokio::sync::Mutex::new(self.first_redirects(is_new)),
         };
         self.pods.write().insert(address, Arc::new(attached));
         if self.peer_network.wire() != wire {

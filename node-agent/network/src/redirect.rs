@@ -48,9 +48,12 @@ impl PodNetwork {
             return Ok(());
         };
         let mut installed = pod.redirects.lock().await;
-        let Some(wanted) = wanted().filter(|wanted| installed.as_ref() != Some(wanted)) else {
+        let Some(wanted) = wanted() else {
             return Ok(());
         };
+        if installed.as_ref() == Some(&wanted) {
+            return Ok(());
+        }
         let failed = Error::of("redirect a pod's connections to external IPs");
         std::fs::write(self.config.dir.join(MARK_FILE), "").map_err(failed)?;
         *installed = None;
@@ -68,9 +71,13 @@ impl PodNetwork {
         Ok(())
     }
 
-    /// Whether a pod of this node may have redirects.
-    pub(crate) fn has_redirected(&self) -> bool {
-        !matches!(self.config.dir.join(MARK_FILE).try_exists(), Ok(false))
+    /// Returns the redirects of a pod that is being attached, or `None` if they are unknown.
+    pub(crate) fn first_redirects(&self, is_new: bool) -> Option<Vec<Redirect>> {
+        if is_new || matches!(self.config.dir.join(MARK_FILE).try_exists(), Ok(false)) {
+            Some(Vec::new())
+        } else {
+            None
+        }
     }
 }
 
