@@ -4,8 +4,10 @@ use std::net::IpAddr;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use ipnet::{IpNet, Ipv4Net};
-use k8s_openapi::api::core::v1::{Namespace, Node};
-use k8s_openapi::api::networking::v1::ServiceCIDR;
+use k8s_openapi::api::{
+    core::v1::{Namespace, Node},
+    networking::v1::ServiceCIDR,
+};
 use kube::{
     Api, ResourceExt as _,
     api::{ListParams, Patch, PatchParams},
@@ -51,16 +53,9 @@ pub fn run(paths: &Paths, action: &PodRangeAction) -> Result<()> {
                     return Ok(());
                 }
                 range.check_beside(&all)?;
-                check_surroundings(&range, &fixed, &nodes)?;
-                let services = Api::<ServiceCIDR>::all(client).list(&ListParams::default()).await;
-                let services = services
-                    .context("list the ServiceCIDRs")?
-                    .into_iter()
-                    .filter_map(|one| one.spec?.cidrs);
-                range.check_apart(
-                    "Service range",
-                    services.flatten().filter_map(|cidr| cidr.parse().ok()),
-                )?;
+                let added = Api::<ServiceCIDR>::all(client).list(&ListParams::default()).await;
+                let added = added.context("list the ServiceCIDRs")?.items;
+                check_surroundings(&range, &fixed, &added, &nodes)?;
                 all.push(range);
                 format!("added {range}, with room for {} nodes", range.capacity())
             }
@@ -84,12 +79,19 @@ pub fn run(paths: &Paths, action: &PodRangeAction) -> Result<()> {
 
 /// Refuses a range that would hide Services, nodes or this host's networks, or that some agent could not
 /// route.
-fn check_surroundings(range: &PodRange, fixed: &FixedSettings, nodes: &[Node]) -> Result<()> {
+fn check_surroundings(
+    range: &PodRange,
+    fixed: &FixedSettings,
+    added: &[ServiceCIDR],
+    nodes: &[Node],
+) -> Result<()> {
     let services = [
         Some(fixed.service_cidr.v4.into()),
         fixed.service_cidr.v6.map(IpNet::V6),
     ];
-    range.check_apart("Service range", services.into_iter().flatten())?;
+    let added = added.iter().filter_map(|one| one.spec.as_ref()?.cidrs.as_ref());
+    let added = added.flatten().filter_map(|cidr| cidr.parse().ok());
+    range.check_apart("Service range", services.into_iter().flatten().chain(added))?;
     let statuses = || {
         nodes
             .iter()

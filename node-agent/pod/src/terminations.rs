@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
-use skiff_pod_spec::pod::Kind;
+use skiff_pod_spec::pod::{self, Kind};
 
 use crate::model::Ended;
 
@@ -14,7 +15,11 @@ pub type TerminationLabels = (&'static str, i32, String);
 pub(crate) struct Terminations(Mutex<BTreeMap<TerminationLabels, u64>>);
 
 impl Terminations {
-    pub fn count(&self, kind: Kind, ended: &Ended) {
+    /// Counts the end of the pod's container `name`.
+    pub fn count(&self, pod: &Pod, name: &str, ended: &Ended) {
+        let Some((kind, _)) = pod::container(pod, name) else {
+            return;
+        };
         let kind = match kind {
             Kind::Init | Kind::Sidecar => "init_container",
             Kind::Main => "container",

@@ -52,7 +52,9 @@ pub(crate) fn start(context: &Context, network: &Arc<PodNetwork>, dns: Arc<Dns>)
     }
     let loader = Arc::new(Mutex::new(loader));
     context.tasks.spawn({
-        let (loader, dns, network) = (Arc::clone(&loader), Arc::clone(&dns), Arc::downgrade(network));
+        let loader = Arc::clone(&loader);
+        let dns = Arc::clone(&dns);
+        let network = Arc::downgrade(network);
         // A server in an added range is asked through the pod network.
         async move {
             while changes.changed().await.is_ok()

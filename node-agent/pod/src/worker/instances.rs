@@ -371,9 +371,7 @@ impl Worker {
                     container_id: model::container_id(&uid, name, attempt),
                     again: false,
                 };
-                if let Some((kind, _)) = pod::container(&self.pod, name) {
-                    self.context.terminations.count(kind, &ended);
-                }
+                self.context.terminations.count(&self.pod, name, &ended);
                 instance.state = State::Exited(ended);
                 instance.image = Image::Unknown;
                 self.event(Some(&container), Severity::Normal, "Created", "Container created");
@@ -540,9 +538,7 @@ impl Worker {
             reason = ended.reason,
             "container exited"
         );
-        if let Some((kind, _)) = pod::container(&self.pod, &name) {
-            self.context.terminations.count(kind, &ended);
-        }
+        self.context.terminations.count(&self.pod, &name, &ended);
         instance.state = State::Exited(ended);
         instance.image = Image::Unknown;
         instance.ready = false;

@@ -37,7 +37,7 @@ pub(crate) struct Redirects {
 impl Redirects {
     /// Notes that a Service is or was as given. Call it once the table of Services has the change.
     pub(super) fn note_service(&self, service: &Service) {
-        if convert::external_ips(service).next().is_some() {
+        if has_external_ips(service) {
             self.outdate([service.namespace().unwrap_or_default()]);
         }
     }
@@ -126,11 +126,13 @@ async fn update_pod(
         return true;
     };
     let wanted = || {
+        if !table.redirects.pods.lock().contains_key(uid) {
+            return None;
+        }
         if plan.is_none() {
             *plan = of_namespace(context, network, table, &namespace);
         }
         plan.clone()
-            .filter(|_| table.redirects.pods.lock().contains_key(uid))
     };
     let outcome = network.set_redirects(address, wanted).await;
     if let Err(error) = &outcome {
@@ -147,8 +149,7 @@ fn of_namespace(context: &Context, network: &PodNetwork, table: &Table, namespac
     if !*table.synced.borrow() {
         return None;
     }
-    let mut services = table.of_namespace(namespace);
-    services.retain(|service| convert::external_ips(service).next().is_some());
+    let services = table.in_namespace(namespace, has_external_ips);
     if services.is_empty() {
         return Some(Vec::new());
     }
@@ -164,6 +165,10 @@ fn of_namespace(context: &Context, network: &PodNetwork, table: &Table, namespac
     let is_free = |ip: IpAddr| !taken.contains(&ip) && !network.is_inside(ip);
     let all = services.iter().flat_map(|service| of_service(service, &is_free));
     Some(all.take(MAX_REDIRECTS).collect())
+}
+
+fn has_external_ips(service: &Service) -> bool {
+    convert::external_ips(service).next().is_some()
 }
 
 fn of_service<'a>(

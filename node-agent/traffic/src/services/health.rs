@@ -74,7 +74,8 @@ impl HealthPorts {
         }
         self.by_service.remove(name);
         let endpoints = Arc::new(AtomicUsize::new(endpoints));
-        let (service, count) = (name.to_owned(), Arc::clone(&endpoints));
+        let service = name.to_owned();
+        let count = Arc::clone(&endpoints);
         let respond = move |_: &str| answer(&service, count.load(Relaxed));
         let listeners = open(&self.addresses, port, name, Arc::new(respond)).await?;
         let health = HealthPort {

@@ -122,14 +122,17 @@ impl Table {
         self.services.read().values().cloned().collect()
     }
 
-    /// Returns the Services of a namespace as last seen.
-    fn of_namespace(&self, namespace: &str) -> Vec<Arc<Service>> {
+    /// Returns the Services of a namespace that are wanted, as last seen.
+    fn in_namespace(&self, namespace: &str, is_wanted: impl Fn(&Service) -> bool) -> Vec<Arc<Service>> {
         let prefix = format!("{namespace}/");
         let services = self.services.read();
         let own = services
             .range(prefix.clone()..)
             .take_while(|(key, _)| key.starts_with(&prefix));
-        own.map(|(_, service)| Arc::clone(service)).collect()
+        own.map(|(_, service)| service)
+            .filter(|service| is_wanted(service))
+            .cloned()
+            .collect()
     }
 
     /// Returns a pod's service links. Waits for the first list of Services. `api` replaces the cluster

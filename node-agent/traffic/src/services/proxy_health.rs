@@ -37,7 +37,8 @@ impl ProxyHealth {
         match health::open(addresses, PROXY_HEALTH_PORT, "", Arc::new(respond)).await {
             Ok(listeners) => self.listeners = Some(listeners),
             // This is usual for all clusters of a machine but one.
-            Err((address, error)) if !std::mem::replace(&mut self.has_failed, true) => {
+            Err((address, error)) if !self.has_failed => {
+                self.has_failed = true;
                 info!(%address, %error, "the proxy's health port is not available");
             }
             Err(_) => {}

@@ -12,11 +12,12 @@ use super::Table;
 impl Table {
     /// Returns whether a waking Service selects the pod.
     pub fn is_waking(&self, pod: &Pod) -> bool {
-        self.of_namespace(pod::namespace(pod)).iter().any(|service| {
+        let waking = self.in_namespace(pod::namespace(pod), |service| {
             let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
             let has = |(key, value)| pod.labels().get::<String>(key) == Some(value);
             selector.is_some_and(|selector| selector.iter().all(has)) && is_asleep_or_waking(service)
-        })
+        });
+        !waking.is_empty()
     }
 
     /// Returns the images that sleeping Services need to wake.

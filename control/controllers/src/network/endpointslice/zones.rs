@@ -67,13 +67,14 @@ pub fn assign(nodes: &[Arc<Node>], backends: &mut [Backend]) {
 /// Returns the zone and the CPUs of a node that counts.
 fn share(node: &Node) -> Option<(Option<&String>, Option<&str>)> {
     let labels = node.labels();
-    let counts =
-        ready(node) == Some("True") && !labels.contains_key(CONTROL_PLANE) && !labels.contains_key(MASTER);
+    if ready(node) != Some("True") || labels.contains_key(CONTROL_PLANE) || labels.contains_key(MASTER) {
+        return None;
+    }
     let cpu = node
         .status
         .as_ref()
         .and_then(|status| status.allocatable.as_ref()?.get("cpu"));
-    counts.then(|| (labels.get(ZONE), cpu.map(|cpu| cpu.0.as_str())))
+    Some((labels.get(ZONE), cpu.map(|cpu| cpu.0.as_str())))
 }
 
 /// Returns `None` if a node lacks a zone or CPUs, or there is only one zone.
