@@ -59,6 +59,7 @@ fn main() -> ExitCode {
     let _ = nix::sys::signal::SigSet::empty().thread_set_mask();
     skiff_runtime::spawner::serve_if_launched();
     skiff_node_agent::quiesce::serve_if_launched();
+    skiff_node_agent::machine::serve_if_launched();
     // The OCI runtime has a command line of its own and starts containers: nothing may come before it.
     if let Some(args) = oci_arguments() {
         return conclude(Ok(skiff_runtime::cli::main(&args)));
@@ -108,8 +109,8 @@ fn run(invocation: &Invocation) -> Result<i32> {
         Command::Manifests(ManifestsAction::Prune { yes }) => {
             executor::runtime()?.block_on(commands::manifests::prune(paths, *yes))
         }
-        Command::Envtest(EnvtestAction::Path) => envtest::print_path(),
-        Command::Kind(KindAction::Link { dir }) => kind::link(dir),
+        Command::Envtest(EnvtestAction::Path { minor }) => envtest::print_path(*minor),
+        Command::Kind(KindAction::Link { dir, podman }) => kind::link(dir, *podman),
         Command::Down(args) => down::run(paths, args),
         Command::Status(args) => status::run(paths, args),
         Command::Services(args) => services::run(paths, args),

@@ -75,6 +75,10 @@ pub struct Config {
     pub exposes_registry: bool,
     /// Whether the built-in classes stand in for those of kind and k3s; `None` leaves them as they are.
     pub class_aliases: Option<bool>,
+    /// The version of Kubernetes to emulate; `None` keeps the cluster's.
+    pub emulated_version: Option<crate::KubernetesVersion>,
+    /// Whether `kind create` has made the cluster, which then has kind's system objects.
+    pub is_kind: bool,
     /// The member's identity.
     pub identity: Identity,
     /// Whether the store was restored or copied, so that the cluster that it came from may still be in use.
@@ -99,6 +103,8 @@ pub struct Member {
     /// The controllers' threads outlast a term, because the API reuses the webhook connections that a
     /// controller has opened.
     controller_threads: Threads,
+    /// Tells the controller of a kind cluster's system pods which servers run.
+    system_pods: Option<skiff_controllers::Liveness>,
 }
 
 /// Opens the store and starts serving. Returns once requests are answered and, on a joining member, once it
@@ -148,12 +154,18 @@ pub async fn start(mut config: Config) -> Result<Member> {
         class_aliases: config.class_aliases,
         exposes_registry: config.exposes_registry,
         timeouts: skiff_api::Timeouts::default(),
-        profile: skiff_api::Profile::default(),
+        profile: skiff_api::Profile {
+            kind_domain: config.is_kind.then_some(config.cluster_domain.clone()),
+            emulated_version: config.emulated_version,
+            ..skiff_api::Profile::default()
+        },
     });
     let server = tokio::select! {
         server = starting => server.context("start the API server")?,
         why = peers.removed() => return Err(removal_error(&why)),
     };
+    let heard = peers.clone();
+    let liveness = skiff_controllers::Liveness(Arc::new(move |id| heard.is_alive(id)));
     let member = Member {
         server,
         store,
@@ -161,6 +173,7 @@ pub async fn start(mut config: Config) -> Result<Member> {
         membership,
         tasks,
         controller_threads,
+        system_pods: config.is_kind.then_some(liveness),
     };
 
     member.spawn_registry_tasks(config.local_node);
@@ -292,7 +305,7 @@ impl Member {
     ) {
         let metrics = skiff_controllers::Metrics::default();
         let has_gateway = !disabled.contains(&skiff_api::Component::Gateway);
-        let pool = load_balancer_pool.as_ref();
+        let pool = load_balancer_pool.as_ref().filter(|pool| pool.is_on_nodes());
         let (gateways, resolving) = crate::gateways::start(&self.server, has_gateway, pool, metrics.clone());
         self.tasks
             .spawn_essential_until_stop("Gateway resolver", resolving);
@@ -307,6 +320,7 @@ impl Member {
             node_grace_seconds: 40,
             load_balancer_pool,
             has_autoscaler: !disabled.contains(&skiff_api::Component::Hpa),
+            system_pods: self.system_pods.clone(),
             metrics,
         };
         let extensions = self.server.extensions();
@@ -541,7 +555,9 @@ mod tests {
             acme: None,
             disabled: Vec::new(),
             class_aliases: None,
+            emulated_version: None,
             exposes_registry: false,
+            is_kind: false,
             identity: Identity::load(data)?.unwrap_or_else(Identity::first),
             is_copy: false,
             replaced_states: data.join("server.old"),

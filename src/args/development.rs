@@ -43,15 +43,23 @@ pub enum ManifestsAction {
 pub enum EnvtestAction {
     /// Print the directory for KUBEBUILDER_ASSETS
     #[command(after_help = "Example:\n  export KUBEBUILDER_ASSETS=$(skiff envtest path)")]
-    Path,
+    Path {
+        /// Version of Kubernetes, in the forms that setup-envtest takes: 1.34, 1.34.1 or 1.34.x [default: the
+        /// latest]
+        #[arg(value_name = "VERSION", value_parser = crate::settings::values::kubernetes_minor)]
+        minor: Option<u32>,
+    },
 }
 
 #[derive(Subcommand)]
 pub enum KindAction {
-    /// Create a link named kind to this program; it replaces no file
+    /// Create links named kind and docker to this program; it replaces no file
     #[command(after_help = "Example:\n  skiff kind link ~/.local/bin\n  kind create cluster")]
     Link {
-        /// Folder for the link
+        /// Also create a link named podman
+        #[arg(long)]
+        podman: bool,
+        /// Folder for the links
         #[arg(value_parser = crate::settings::values::absolute)]
         dir: std::path::PathBuf,
     },

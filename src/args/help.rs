@@ -28,7 +28,7 @@ const HEADINGS: [(&str, &str); 10] = [
     ),
     (
         "API server",
-        "listen advertise virtual-ip tls-min-version forwarder-port disable class-aliases",
+        "listen advertise virtual-ip tls-min-version forwarder-port disable class-aliases emulated-version",
     ),
     (
         "Network",

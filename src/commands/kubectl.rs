@@ -12,11 +12,11 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use sha2::{Digest as _, Sha256};
-use skiff_control::{KUBERNETES_MAJOR, KUBERNETES_MINOR};
+use skiff_control::KubernetesVersion;
 use skiff_http::outside::{Client, Deadline, Options};
 use skiff_socket::tls::Authorities;
 
-use crate::{choice::Choice, executor, output, paths};
+use crate::{choice::Choice, executor, kubeconfig, output, paths};
 
 const RELEASES: &str = "https://dl.k8s.io/release";
 /// Names a mirror of [`RELEASES`].
@@ -30,6 +30,8 @@ const MAX_CHECKSUM_BYTES: usize = 4096;
 const MAX_REDIRECTS: usize = 10;
 /// For connecting, and for each read.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// For asking the server for its version.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Replaces this process with kubectl, which talks to `cluster` if one is given.
 pub fn run(cluster: Option<&Choice>, args: &[OsString]) -> Result<()> {
@@ -37,7 +39,7 @@ pub fn run(cluster: Option<&Choice>, args: &[OsString]) -> Result<()> {
         std::env::var_os(PROBING).is_none(),
         "kubectl is a wrapper of `skiff kubectl`"
     );
-    let find_program = || installed().map_or_else(cached, Ok);
+    let find_program = || installed().map_or_else(|| cached(cluster), Ok);
     let mut kubectl = match cluster {
         Some(cluster) => cluster.kubectl(find_program)?,
         None => Command::new(find_program()?),
@@ -67,13 +69,39 @@ fn installed() -> Option<PathBuf> {
     candidates.find(|program| minor(program).is_some_and(|minor| minor >= OLDEST_MINOR))
 }
 
+/// Returns the version that this machine's server emulates, or `None` if there is none that answers.
+fn server_version(cluster: &Choice) -> Option<KubernetesVersion> {
+    if !cluster.paths.is_server() {
+        return None;
+    }
+    let ask = async {
+        let config = kubeconfig::admin_config(&cluster.paths).await.ok()?;
+        let info = kube::Client::try_from(config)
+            .ok()?
+            .apiserver_version()
+            .await
+            .ok()?;
+        Some(KubernetesVersion::nearest(info.minor.parse().ok()?))
+    };
+    let in_time = async { tokio::time::timeout(VERSION_TIMEOUT, ask).await.ok()? };
+    executor::runtime().ok()?.block_on(in_time)
+}
+
 /// Returns the release that matches the API server, from the user's cache directory.
-fn cached() -> Result<PathBuf> {
-    let release = format!("v{KUBERNETES_MAJOR}.{KUBERNETES_MINOR}.0");
+fn cached(cluster: Option<&Choice>) -> Result<PathBuf> {
     let dir = paths::xdg_dir("XDG_CACHE_HOME", ".cache")
         .context("HOME is not set")?
         .join("skiff");
-    let program = dir.join(format!("kubectl-{release}"));
+    let program_of = |version| dir.join(format!("kubectl-v{version}.0"));
+    // Without a server to match, any release that needs no download will do.
+    let newest_cached = || {
+        KubernetesVersion::all()
+            .filter(|version| program_of(*version).exists())
+            .max()
+    };
+    let version = cluster.and_then(server_version).or_else(newest_cached);
+    let version = version.unwrap_or(KubernetesVersion::LATEST);
+    let program = program_of(version);
     if program.exists() {
         return Ok(program);
     }
@@ -85,7 +113,7 @@ fn cached() -> Result<PathBuf> {
     };
     let base = std::env::var(MIRROR).ok().filter(|url| !url.is_empty());
     let base = base.as_deref().unwrap_or(RELEASES).trim_end_matches('/');
-    let url = format!("{base}/{release}/bin/linux/{architecture}/kubectl");
+    let url = format!("{base}/v{version}.0/bin/linux/{architecture}/kubectl");
     eprintln!("skiff: kubectl is not installed; downloading {url}");
     let binary = executor::runtime()?.block_on(download(&url));
     let binary = binary.with_context(|| format!("cannot download kubectl (install it, or set {MIRROR})"))?;

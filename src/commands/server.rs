@@ -143,6 +143,7 @@ fn serve(
     };
     let mut names = args.tls_san.clone();
     names.extend(args.virtual_ip.map(|ip| ip.to_string()));
+    let is_kind = crate::topology::is_of_kind(paths)?;
     let config = member::Config {
         data_dir: paths.data.clone(),
         listener,
@@ -160,16 +161,20 @@ fn serve(
             .unwrap_or(skiff_control::pod_ranges::DEFAULT_MASK),
         service_cidr: fixed.service_cidr,
         cluster_domain: fixed.cluster_domain,
-        load_balancer_pool: args.load_balancer_pool.clone(),
+        load_balancer_pool: crate::topology::network::pool_of(paths)?.or(args.load_balancer_pool.clone()),
         audit: args.audit().map(|config| audit::Config {
             unconfirmed_path: Some(paths.logs().join(format!("{UNCONFIRMED_AUDIT_LOG}.log"))),
+            // The log of a kind cluster is among the files of a node, which pods can change.
+            follows_links: !is_kind,
             ..config
         }),
         oidc: args.oidc.config(),
         acme: args.acme.config(),
         disabled: args.disable.clone(),
         class_aliases: args.class_aliases,
+        emulated_version: args.emulated_version,
         exposes_registry: args.expose_registry,
+        is_kind,
         identity,
         is_copy,
         replaced_states: paths.data.join(RESET),

@@ -13,22 +13,20 @@ use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use skiff_control::{
     DualRange, KUBERNETES_MAJOR, KUBERNETES_MINOR, audit,
     pki::MinTls,
-    standalone::{self, Plugin, Scope, Tls},
+    standalone::{self, Scope, Tls},
 };
 
-use super::flags;
-use crate::{executor, logging, settings::OidcArgs};
+use super::{
+    flags,
+    judge::{self, Flag, HARMLESS, JUDGED},
+    version,
+};
+use crate::{
+    executor, logging,
+    settings::{OidcArgs, values::kubernetes_minor},
+};
 
 const CONTROLLERS: &str = "SKIFF_ENVTEST_CONTROLLERS";
-
-/// The flags without which nobody gains access: they tune the server, or add a way to authenticate.
-const HARMLESS: &str = "advertise-address allow-metric-* audit-log-* audit-webhook-* authentication-token-webhook-* \
-    contention-profiling coordinated-leadership-* cors-allowed-origins default-* delete-collection-workers disable-http2-serving \
-    disabled-metrics emulated-version emulation-* enable-aggregator-routing enable-bootstrap-token-auth enable-garbage-collector \
-    enable-logs-handler enable-priority-and-fairness encryption-provider-* endpoint-reconciler-type etcd-* event-ttl external-hostname \
-    feature-gates goaway-chance http2-* insecure-bind-address insecure-port kubelet-* lease-reuse-* livez-* log* max-* min-* \
-    permit-* profiling proxy-client-* request-timeout requestheader-* runtime-config* service-account-extend-token-expiration \
-    service-account-jwks-uri service-account-lookup show-hidden-* shutdown-* storage-* token-auth-file tracing-* v vmodule watch-cache*";
 
 /// skiff as envtest's kube-apiserver: it keeps its objects in memory, and ends with its parent
 #[derive(Parser)]
@@ -37,7 +35,7 @@ const HARMLESS: &str = "advertise-address allow-metric-* audit-log-* audit-webho
     display_name = "Kubernetes",
     version = format!("v{KUBERNETES_MAJOR}.{KUBERNETES_MINOR}.0+skiff"),
     args_override_self = true,
-    after_help = format!("{CONTROLLERS}=gc or all adds controllers.\n\nThese flags are ignored, and any other is refused: {HARMLESS}")
+    after_help = format!("{CONTROLLERS}=gc or all adds controllers.\n\nThese flags are judged by their values: {JUDGED}\n\nThese are ignored, and any other is refused: {HARMLESS}")
 )]
 struct Args {
     /// Address to listen on
@@ -76,34 +74,23 @@ struct Args {
     /// Range of node ports
     #[arg(long, value_name = "FIRST-LAST", default_value = "30000-32767", value_parser = port_range)]
     service_node_port_range: RangeInclusive<u16>,
-    /// Authorizers, which must include RBAC
-    #[arg(long, value_name = "MODES", value_delimiter = ',', value_parser = ["RBAC", "Node"])]
-    authorization_mode: Vec<String>,
-    /// Admission plugins to run besides the default ones
-    #[arg(long, value_name = "PLUGINS", value_delimiter = ',')]
-    enable_admission_plugins: Vec<String>,
-    /// Admission plugins not to run
-    #[arg(long, value_name = "PLUGINS", value_delimiter = ',')]
-    disable_admission_plugins: Vec<String>,
-    /// Whether privileged containers are valid; must be true
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
-    allow_privileged: Option<bool>,
-    /// Whether requests may come without credentials; must not be false
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
-    anonymous_auth: Option<bool>,
     /// Policy of the audit log
     #[arg(long, value_name = "FILE")]
     audit_policy_file: Option<PathBuf>,
     /// Audit log; -: standard output
     #[arg(long, value_name = "FILE")]
     audit_log_path: Option<PathBuf>,
+    /// Version of Kubernetes, as in 1.34 or kube=1.34 [default: that in the name of the assets' directory]
+    #[arg(long, value_name = "VERSION", value_parser = kubernetes_minor)]
+    emulated_version: Option<u32>,
     #[command(flatten)]
     oidc: OidcArgs,
 }
 
 /// Serves until `stop` resolves.
 pub fn run(args: Vec<OsString>, stop: impl Future<Output = ()>) -> Result<()> {
-    let config = flags::parse::<Args>(args, HARMLESS)?.config()?;
+    let (args, others) = flags::parse::<Args>(args);
+    let config = args.config(&others)?;
     logging::start();
     if let Err(error) = skiff_sys::process::raise_fd_limit() {
         tracing::warn!(%error, "failed to raise the open file limit");
@@ -115,25 +102,25 @@ pub fn run(args: Vec<OsString>, stop: impl Future<Output = ()>) -> Result<()> {
 }
 
 impl Args {
-    fn config(&self) -> Result<standalone::Config> {
-        let has_mode = |mode| self.authorization_mode.iter().any(|given| given == mode);
-        ensure!(has_mode("RBAC"), "--authorization-mode must include RBAC");
-        ensure!(
-            self.allow_privileged == Some(true),
-            "--allow-privileged must be true; Pod Security admission can forbid privileged containers"
-        );
-        ensure!(
-            self.anonymous_auth != Some(false),
-            "--anonymous-auth=false is not supported; --authentication-config can limit anonymous requests to /healthz"
-        );
+    /// `others` are the flags that are no fields.
+    fn config(&self, others: &[Flag]) -> Result<standalone::Config> {
+        let version = version::choose(self.emulated_version, &judge::list(others, "feature-gates"));
+        let judgement = judge::api_server(others, version)?;
+        for unmet in &judgement.unmet {
+            match &unmet.item {
+                Some(item) => flags::ignore(&format!("--{}={item}={}", unmet.flag, !unmet.stays_on)),
+                None => flags::ignore(&format!("--{}", unmet.flag)),
+            }
+        }
         for issuer in &self.service_account_issuer[1..] {
             flags::ignore(&format!("--service-account-issuer={issuer}"));
         }
         let address = SocketAddr::new(self.bind_address, self.secure_port);
         Ok(standalone::Config {
             scope: scope()?,
-            disabled_plugins: self.disabled_plugins()?,
-            has_node_authorizer: has_mode("Node"),
+            emulated_version: version,
+            disabled_plugins: judgement.disabled_plugins,
+            has_node_authorizer: judgement.has_node_authorizer,
             tls: self.tls()?,
             signing_key: self.signing_key()?,
             issuer: self.service_account_issuer[0].clone(),
@@ -143,38 +130,6 @@ impl Args {
             oidc: self.oidc.config(),
             listener: TcpListener::bind(address).with_context(|| format!("listen on {address}"))?,
         })
-    }
-
-    fn disabled_plugins(&self) -> Result<Vec<Plugin>> {
-        // Of the plugins that skiff implements, this is the only one that kube-apiserver does not run by
-        // default.
-        let mut disabled = vec![Plugin::NodeRestriction];
-        for name in self
-            .enable_admission_plugins
-            .iter()
-            .filter(|name| !name.is_empty())
-        {
-            let plugin = Plugin::named(name)
-                .with_context(|| format!("--enable-admission-plugins: skiff does not implement {name}"))?;
-            ensure!(
-                !self.disable_admission_plugins.contains(name),
-                "the admission plugin {name} is both enabled and disabled"
-            );
-            disabled.retain(|other| *other != plugin);
-        }
-        for name in self
-            .disable_admission_plugins
-            .iter()
-            .filter(|name| !name.is_empty())
-        {
-            match Plugin::named(name) {
-                Some(plugin) => disabled.push(plugin),
-                None => flags::ignore(&format!(
-                    "--disable-admission-plugins={name}, which skiff does not implement"
-                )),
-            }
-        }
-        Ok(disabled)
     }
 
     fn tls(&self) -> Result<Tls> {
@@ -229,6 +184,7 @@ impl Args {
             policy: self.audit_policy_file.clone()?,
             path: self.audit_log_path.clone()?,
             unconfirmed_path: None,
+            follows_links: true,
             rotation: audit::Rotation {
                 max_size: 100,
                 max_backups: 10,
@@ -273,7 +229,7 @@ mod tests {
             "--service-account-signing-key-file=key",
             "--service-account-key-file=key",
         ];
-        let args: Args = flags::parse(words.map(OsString::from).into(), HARMLESS).unwrap();
+        let (args, _) = flags::parse::<Args>(words.map(OsString::from).into());
         assert!(args.bind_address.is_loopback());
     }
 }

@@ -3,7 +3,10 @@
 
 mod api_server;
 mod etcd;
+pub mod features;
 mod flags;
+pub mod judge;
+mod version;
 
 use std::{
     fs, io,
@@ -34,12 +37,13 @@ pub fn run_if_named() -> Option<Result<()>> {
 }
 
 /// Prints a directory with links to this binary, and creates it if necessary. Each binary has its own, so
-/// that tests with two releases can run at once.
-pub fn print_path() -> Result<()> {
+/// that tests with two releases can run at once. So has each minor version of Kubernetes.
+pub fn print_path(minor: Option<u32>) -> Result<()> {
     let binary = std::env::current_exe().context("find skiff's binary")?;
     let cache = paths::xdg_dir("XDG_CACHE_HOME", ".cache").context("set HOME or XDG_CACHE_HOME")?;
     let id = hex::encode(&Sha256::digest(binary.as_os_str().as_bytes())[..8]);
-    let dir = std::path::absolute(cache.join("skiff").join("envtest").join(id))?;
+    let name = minor.map_or_else(|| id.clone(), |minor| format!("1.{minor}-{id}"));
+    let dir = std::path::absolute(cache.join("skiff").join("envtest").join(name))?;
     fs::create_dir_all(&dir)
         .with_context(|| format!("create {dir:?} (XDG_CACHE_HOME chooses another place)"))?;
     for path in PROGRAMS.map(|name| dir.join(name)) {

@@ -31,6 +31,16 @@ pub fn item<T: std::str::FromStr>(text: &str) -> Result<T, T::Err> {
     text.trim().parse()
 }
 
+/// Returns the minor number of a version of Kubernetes, such as `1.34`, `kube=1.34`, `v1.34.1` or `1.34.x`.
+/// Whatever follows a dot or a hyphen is ignored.
+pub fn kubernetes_minor(text: &str) -> Result<u32, &'static str> {
+    let version = text.trim_start_matches("kube=").trim_start_matches('v');
+    let minor = version
+        .strip_prefix("1.")
+        .and_then(|rest| rest.split(['.', '-']).next()?.parse().ok());
+    minor.ok_or("expected a version of Kubernetes, such as 1.34")
+}
+
 pub fn dns_label(text: &str) -> Result<String, &'static str> {
     match skiff_control::dns1123_label(text).is_empty() {
         true => Ok(text.to_owned()),
@@ -118,6 +128,11 @@ pub fn mirror(text: &str) -> Result<(String, String), String> {
     let (registry, mirror) = text.split_once('=').ok_or("expected REGISTRY=MIRROR")?;
     skiff_image::check_mirror(registry, mirror).map_err(|error| format!("{error:#}"))?;
     Ok((registry.to_owned(), mirror.to_owned()))
+}
+
+/// Returns the items of a list with commas.
+pub fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
 /// Whether a list of flags, separated by spaces, has `name`. An entry that ends in `*` is a prefix.

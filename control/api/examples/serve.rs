@@ -1,5 +1,6 @@
 //! Serves an empty cluster without nodes or controllers until interrupted, to try clients by hand:
-//! `cargo run -p skiff-api --example serve -- KUBECONFIG [AUDIT_POLICY AUDIT_LOG]`.
+//! `cargo run -p skiff-api --example serve -- KUBECONFIG [AUDIT_POLICY AUDIT_LOG]`. The variable
+//! `EMULATED_VERSION` chooses a version of Kubernetes.
 
 #[path = "../tests/support/mod.rs"]
 mod support;
@@ -17,13 +18,20 @@ async fn main() -> anyhow::Result<()> {
             policy: policy.into(),
             path: path.into(),
             unconfirmed_path: None,
+            follows_links: true,
             rotation: skiff_api::audit::Rotation {
                 max_size: 100,
                 max_backups: 0,
                 max_age: 0,
             },
         });
-    let cluster = support::Cluster::start_configured(|config| config.audit = audit).await?;
+    let version = std::env::var("EMULATED_VERSION").ok();
+    let version = version.map(|text| text.parse()).transpose()?;
+    let cluster = support::Cluster::start_configured(|config| {
+        config.audit = audit;
+        config.profile.emulated_version = version;
+    })
+    .await?;
     cluster.write_kubeconfig(path.as_ref())?;
     println!("export KUBECONFIG={path}");
     tokio::signal::ctrl_c().await?;

@@ -12,7 +12,7 @@
 //!    built-in metrics APIs), `images` (cluster images), `endpoints` (EndpointSlices on demand), `sleep`
 //!    (scale to zero), `watch`, `flow`, [`audit`], `discovery` and `openapi`.
 //! 5. [`registry`] writes objects. It runs `admission`, which calls webhooks through the `dialer`.
-//! 6. [`storage`] has the catalog of resources, and reads objects.
+//! 6. [`storage`] has the catalog of resources, and reads objects. `emulation` has the API of each version.
 //! 7. `response`, `request` and `budget` have the types of an exchange. Clients see every error as a
 //!    [`status::Status`].
 
@@ -28,6 +28,7 @@ mod conversion;
 mod dialer;
 mod discovery;
 mod earlier_releases;
+mod emulation;
 mod endpoints;
 mod filters;
 mod flow;
@@ -71,6 +72,7 @@ pub use admission::{keys, node::is_restricted as is_restricted_node_label};
 pub use aggregation::{ExtensionResource, Extensions};
 pub use component::Component;
 pub use discovery::set_commit;
+pub use emulation::{first_version_with_gate, resources_of};
 pub use members::Members;
 pub use profile::{Plugin, Profile};
 pub use range::{DualRange, ParseRangeError};
@@ -78,7 +80,7 @@ pub use registry::{Registry, RequestContext, Target};
 pub use request::query::{FieldValidation, ListOptions, VersionMatch};
 pub use server::{Server, StartError, Timeouts};
 pub use status::Status;
-pub use storage::{Catalog, DATA_KEYS_PREFIX, FORMER_SECRETS_KEYS};
+pub use storage::{Catalog, DATA_KEYS_PREFIX, FORMER_SECRETS_KEYS, VersionError};
 
 /// The configuration of the server.
 pub struct Config {

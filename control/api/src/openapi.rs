@@ -9,9 +9,10 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, header};
 use serde_json::Value;
 use skiff_resources::{Resource, value::list};
-use skiff_schema::openapi::{self, CustomRow, Row, Subresource};
+use skiff_schema::openapi::{self, CustomRow, Edition, Row, Subresource};
 
 use crate::{
+    emulation::{Emulation, PerVersion},
     request::{accept, header_text, query::Query},
     response,
     response::Body,
@@ -33,8 +34,8 @@ impl Document {
     }
 }
 
-/// The version 3 documents of the built-in groups, which no catalog changes.
-static BUILT_IN: OnceLock<Vec<Document>> = OnceLock::new();
+/// The version 3 documents of the built-in groups, which depend only on the emulated version.
+static BUILT_IN: PerVersion<Vec<Document>> = PerVersion::new();
 
 /// The documents of one catalog. Those of custom groups are large and seldom read, so they are built for each
 /// request.
@@ -108,10 +109,11 @@ impl OpenApi {
             return Ok(self.v2(storage, headers));
         }
         let groups = self.groups();
+        let emulation = self.catalog.emulation();
         if path == "/openapi/v3" {
             let hashes: Vec<_> = groups
                 .iter()
-                .map(|(path, resources)| (path.clone(), v3_hash(storage, path, resources)))
+                .map(|(path, resources)| (path.clone(), v3_hash(storage, emulation, path, resources)))
                 .chain(aggregated.iter().cloned())
                 .collect();
             let index = openapi::v3_index(hashes.iter().map(|(path, hash)| (path.as_str(), hash.as_str())));
@@ -125,14 +127,14 @@ impl OpenApi {
             .strip_prefix("/openapi/v3/")
             .ok_or_else(Status::no_such_path)?;
         let resources = groups.get(name).ok_or_else(Status::no_such_path)?;
-        let bytes = match built_in(storage, name, resources) {
+        let bytes = match built_in(storage, emulation, name, resources) {
             Some(document) => document.bytes.clone(),
-            None => run_blocking(|| v3(storage, resources)),
+            None => run_blocking(|| v3(storage, emulation, resources)),
         };
         let document = Document {
             path: name.to_owned(),
             bytes,
-            hash: v3_hash(storage, name, resources),
+            hash: v3_hash(storage, emulation, name, resources),
         };
         let mut response = cached(&document, "application/json", headers);
         if query.get("hash") == Some(&document.hash) {
@@ -144,13 +146,14 @@ impl OpenApi {
 
     fn v2(&self, storage: &Storage, headers: &HeaderMap) -> Response<Body> {
         let first = accept::header(headers).split(',').next().unwrap_or_default();
-        let (cell, build, kind): (_, fn(&[Row<'_>]) -> Bytes, _) =
+        let (cell, build, kind): (_, fn(&[Row<'_>], Edition<'_>) -> Bytes, _) =
             if first.contains(openapi::V2_PROTOBUF_ACCEPTED) || first.contains(openapi::V2_PROTOBUF) {
                 (&self.v2_protobuf, openapi::v2_protobuf, openapi::V2_PROTOBUF)
             } else {
                 (&self.v2, openapi::v2, "application/json")
             };
         let resources: Vec<_> = self.catalog.resources().iter().map(Arc::as_ref).collect();
+        let build = |rows: &[Row<'_>]| build(rows, self.catalog.emulation().edition());
         let document = cell.get_or_init(|| {
             run_blocking(|| Document::new(String::new(), with_rows(storage, &resources, build)))
         });
@@ -175,34 +178,39 @@ fn by_group(resources: &[Arc<Resource>]) -> BTreeMap<String, Vec<&Resource>> {
 }
 
 /// The version 3 document of the resources of one group version.
-fn v3(storage: &Storage, resources: &[&Resource]) -> Bytes {
+fn v3(storage: &Storage, emulation: &Emulation, resources: &[&Resource]) -> Bytes {
     with_rows(storage, resources, |rows| {
-        openapi::v3(rows[0].group, rows[0].version, rows)
+        openapi::v3(rows[0].group, rows[0].version, rows, emulation.edition())
     })
 }
 
 /// The kept document of a group version, if that has only built-in resources.
-fn built_in(storage: &Storage, path: &str, resources: &[&Resource]) -> Option<&'static Document> {
+fn built_in(
+    storage: &Storage,
+    emulation: &Emulation,
+    path: &str,
+    resources: &[&Resource],
+) -> Option<&'static Document> {
     if resources.iter().any(|resource| resource.custom.is_some()) {
         return None;
     }
     let build = || {
-        let groups = by_group(skiff_resources::table()).into_iter();
+        let groups = by_group(emulation.resources()).into_iter();
         groups
-            .map(|(path, resources)| Document::new(path, v3(storage, &resources)))
+            .map(|(path, resources)| Document::new(path, v3(storage, emulation, &resources)))
             .collect()
     };
-    let documents = BUILT_IN.get_or_init(|| run_blocking(build));
+    let documents = BUILT_IN.get_or_init(emulation.version(), || run_blocking(build));
     documents.iter().find(|document| document.path == path)
 }
 
 /// The hash of a version 3 document. That of a custom group is made from the identity of its definitions,
 /// without building it.
-fn v3_hash(storage: &Storage, path: &str, resources: &[&Resource]) -> String {
-    if let Some(document) = built_in(storage, path, resources) {
+fn v3_hash(storage: &Storage, emulation: &Emulation, path: &str, resources: &[&Resource]) -> String {
+    if let Some(document) = built_in(storage, emulation, path, resources) {
         return document.hash.clone();
     }
-    let mut identity = env!("CARGO_PKG_VERSION").to_owned();
+    let mut identity = format!("{} {}", env!("CARGO_PKG_VERSION"), emulation.version());
     for custom in resources.iter().filter_map(|resource| resource.custom.as_ref()) {
         identity.push_str(&format!(
             " {} {}",

@@ -5,6 +5,7 @@ use serde::{
     Deserialize,
     de::{IntoDeserializer as _, value::Error},
 };
+use skiff_schema::KubernetesVersion;
 
 /// The parts of the API server that are in force. The default is that of a cluster.
 #[derive(Clone, Debug)]
@@ -20,8 +21,12 @@ pub struct Profile {
     /// is in force once it is written, and a pod is visibly terminating before it goes. A cluster saves that
     /// time.
     pub has_test_timing: bool,
+    /// The DNS domain of a kind cluster, which has kind's system objects; `None` in any other.
+    pub kind_domain: Option<String>,
     /// The CAs of client certificates in PEM, for a server that has no [`Join`](crate::Join) to name them.
     pub client_ca: String,
+    /// The version of Kubernetes to emulate; `None`: that of the cluster, or the latest for a new one.
+    pub emulated_version: Option<KubernetesVersion>,
 }
 
 impl Default for Profile {
@@ -31,7 +36,9 @@ impl Default for Profile {
             has_node_authorizer: true,
             has_additions: true,
             has_test_timing: false,
+            kind_domain: None,
             client_ca: String::new(),
+            emulated_version: None,
         }
     }
 }

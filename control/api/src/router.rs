@@ -114,7 +114,7 @@ async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
     };
     match path.as_str() {
         "" => json(app.discovery().paths()),
-        "/version" => json(crate::discovery::version()),
+        "/version" => json(crate::discovery::version(app.registry.emulation().version())),
         "/metrics" => {
             let text = app.registry.metrics().text(&app.registry.store().stats());
             let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";

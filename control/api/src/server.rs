@@ -26,7 +26,7 @@ use crate::{
     listener,
     oidc::{self, Oidc},
     registry::{self, Registry},
-    storage::{Codec, KeyError, Storage},
+    storage::{Codec, KeyError, Storage, VersionError},
     token_cache::TokenCache,
     usage::Usage,
 };
@@ -49,6 +49,9 @@ pub enum StartError {
     /// The OpenID Connect options.
     #[error(transparent)]
     Oidc(#[from] oidc::ConfigError),
+    /// The emulated version.
+    #[error(transparent)]
+    Version(#[from] VersionError),
     /// A listener.
     #[error("listen")]
     Listen(#[source] io::Error),
@@ -82,6 +85,7 @@ impl Server {
         let tokens = Tokens::new(&config.service_account_keys, &config.issuer)?;
         let codec = Codec::open(config.secrets_key.as_deref(), config.store.clone())?;
         let storage = Storage::new(config.store, codec, tokens, config.profile);
+        storage.load_version()?;
         storage.derive_front_proxy(&config.service_account_keys);
         let tasks = Tasks::default();
         let stop = tasks.stop_token();
@@ -193,6 +197,7 @@ impl Server {
                 tokio::join!(
                     background.follow_policy(),
                     background.follow_definitions(),
+                    background.follow_version(),
                     background.report_unreadable(),
                     aggregation::monitor(aggregator, background.clone(), dialer.clone(), probes),
                     Box::pin(aggregation::publish::keep(&background, join.as_deref())),

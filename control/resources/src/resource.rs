@@ -65,7 +65,7 @@ impl Resource {
     }
 
     /// The path of the pod spec, for the built-in kinds that have one.
-    pub(crate) fn pod_spec(&self) -> Option<&'static str> {
+    pub fn pod_spec(&self) -> Option<&'static str> {
         match (&*self.group, &*self.kind) {
             ("", "Pod") => Some("spec"),
             ("", "PodTemplate") => Some("template.spec"),

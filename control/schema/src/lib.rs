@@ -23,9 +23,11 @@ mod members;
 pub mod openapi;
 mod patch;
 pub mod structural;
+mod subset;
 #[cfg(test)]
 mod tests;
 mod verify;
+mod version;
 
 pub use apply::{apply, merge_configuration, track};
 pub use canonical::{canonicalize, is_canonical};
@@ -35,9 +37,11 @@ pub use layout::{Layout, Schema};
 pub use literal::{Literal, parse_json};
 pub use members::{Container, Member};
 pub use patch::{json_patch, merge_patch, strategic_merge_patch};
+pub use subset::Subset;
 pub use verify::{MAX_DEPTH, is_surely_sound, verify, verify_alone};
+pub use version::{KubernetesVersion, UnknownVersion};
 
-/// The Kubernetes version the types are from; `/version` says so.
+/// The Kubernetes version that the types are from.
 pub const KUBERNETES_MAJOR: &str = "1";
 /// See [`KUBERNETES_MAJOR`].
 pub const KUBERNETES_MINOR: &str = "37";

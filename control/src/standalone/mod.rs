@@ -37,6 +37,8 @@ pub struct Config {
     pub oidc: Option<skiff_api::oidc::Config>,
     /// The controllers that run.
     pub scope: Scope,
+    /// The version of Kubernetes to emulate.
+    pub emulated_version: crate::KubernetesVersion,
 }
 
 /// Why the server did not start, or has ended by itself.
@@ -90,6 +92,8 @@ pub async fn serve(config: Config, stop: impl Future<Output = ()>) -> Result<(),
             has_node_authorizer: config.has_node_authorizer,
             has_additions: config.scope == Scope::Simulation,
             has_test_timing: true,
+            kind_domain: None,
+            emulated_version: Some(config.emulated_version),
             client_ca: tls::public_part(&config.tls.client_ca.unwrap_or_default()),
         },
     })
@@ -110,6 +114,7 @@ pub async fn serve(config: Config, stop: impl Future<Output = ()>) -> Result<(),
         gateways,
         has_gateway: false,
         has_autoscaler: true,
+        system_pods: None,
         metrics: skiff_controllers::Metrics::default(),
     };
     let tasks = Tasks::default();

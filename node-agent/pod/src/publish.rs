@@ -94,7 +94,7 @@ impl AcceptedStatus {
 /// Returns whether the API shows another phase, readiness, address, resize, allocation or container state
 /// than `status`. A pod that has ended in the API never differs, because its phase is final.
 pub(crate) fn differs(observed: &Pod, status: &PodStatus) -> bool {
-    fn pod_state(status: &PodStatus) -> impl PartialEq {
+    fn pod_state(status: &PodStatus, with_amounts: bool) -> impl PartialEq {
         let true_condition = |kind: &str| {
             let mut conditions = status.conditions.iter().flatten();
             conditions.find(|condition| condition.type_ == kind && condition.status == "True")
@@ -102,7 +102,11 @@ pub(crate) fn differs(observed: &Pod, status: &PodStatus) -> bool {
         let is_ready = true_condition("Ready").is_some();
         let resize_reasons =
             RESIZE_CONDITIONS.map(|kind| true_condition(kind).map(|condition| &condition.reason));
-        let amounts = amounts(&status.allocated_resources, &status.resources);
+        let amounts = if with_amounts {
+            amounts(&status.allocated_resources, &status.resources)
+        } else {
+            amounts(&None, &None)
+        };
         let containers = [
             &status.init_container_statuses,
             &status.container_statuses,
@@ -137,13 +141,18 @@ pub(crate) fn differs(observed: &Pod, status: &PodStatus) -> bool {
     fn amounts<'s>(
         allocated: &'s Option<BTreeMap<String, Quantity>>,
         applied: &'s Option<ResourceRequirements>,
-    ) -> impl PartialEq {
+    ) -> [Option<&'s BTreeMap<String, Quantity>>; 3] {
         let requests = applied.as_ref().and_then(|applied| applied.requests.as_ref());
         let limits = applied.as_ref().and_then(|applied| applied.limits.as_ref());
         [allocated.as_ref(), requests, limits].map(|map| map.filter(|map| !map.is_empty()))
     }
 
-    ended(observed).is_none() && observed.status.as_ref().map(pod_state) != Some(pod_state(status))
+    let Some(shown) = &observed.status else {
+        return true;
+    };
+    // A server that emulates a version before 1.36 drops the amounts of the pod as a whole.
+    let with_amounts = shown.allocated_resources.is_some() || shown.resources.is_some();
+    ended(observed).is_none() && pod_state(shown, with_amounts) != pod_state(status, with_amounts)
 }
 
 /// Returns the resource version, or 0, which is never later than a write of this agent.

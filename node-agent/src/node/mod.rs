@@ -35,6 +35,7 @@ use skiff_pod::Pods;
 use skiff_pod_network::{DualRange, HostRoutes};
 use skiff_protocol::{
     events::Severity,
+    kubelet,
     names::{local_volume, node_feature, pki::NODE_KEY},
     volume,
 };
@@ -119,9 +120,14 @@ async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkSt
     let dir = reporter.pods.config().dirs.data.clone();
     let rootless = reporter.pods.config().rootless;
     let refusal = tokio::task::spawn_blocking(move || overlay::refusal(&dir, rootless));
-    let mut node = loop {
-        match register(&reporter, &api).await {
-            Ok(node) => break node,
+    let (version, mut node) = loop {
+        let registered = async {
+            let version = emulated_version(&reporter.node.client).await?;
+            let node = register(&reporter, &version, &api).await?;
+            anyhow::Ok((version, node))
+        };
+        match registered.await {
+            Ok(both) => break both,
             Err(error) => {
                 warn!(
                     error = skiff_support::chain(&*error),
@@ -171,7 +177,7 @@ async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkSt
         };
         let machine = tokio::task::spawn_blocking(measure).await.unwrap_or_default();
         let old = sent.as_ref().or(node.status.as_ref());
-        let status = status::status(&reporter, &now_state, old, &machine, Timestamp::now());
+        let status = status::status(&reporter, &version, &now_state, old, &machine, Timestamp::now());
         let changed = sent.as_ref().is_none_or(|sent| !status::same(sent, &status));
         let due = reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL);
         let mut wait = MEASURE_INTERVAL;
@@ -199,7 +205,7 @@ async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkSt
                     wait = backoff.next_jittered();
                     if let kube::Error::Api(answer) = &error
                         && answer.code == 404
-                        && let Ok(again) = register(&reporter, &api).await
+                        && let Ok(again) = register(&reporter, &version, &api).await
                     {
                         // The Node was deleted, and is registered again.
                         node = again;
@@ -265,8 +271,26 @@ fn emit_status_event(reporter: &Reporter, node: &Node, reason: &str) {
     reporter.node.events.node(node, Severity::Normal, reason, text);
 }
 
+/// Returns the version that the Node reports: the one that the server emulates, unless this agent's is older.
+async fn emulated_version(client: &kube::Client) -> anyhow::Result<String> {
+    let minor = match client.apiserver_version().await {
+        Ok(server) => server.emulation_minor,
+        // An administrator may withhold the path, and the node must register all the same.
+        Err(kube::Error::Api(answer)) if answer.code == 403 => {
+            warn!("may not read the server's version; the Node reports the agent's own");
+            None
+        }
+        Err(error) => return Err(error).context("get the server's version"),
+    };
+    Ok(match minor {
+        // Minor versions have two digits, so their texts sort as their numbers do.
+        Some(minor) => format!("v1.{minor}.0").min(kubelet::VERSION.to_owned()),
+        None => kubelet::VERSION.to_owned(),
+    })
+}
+
 /// Creates the Node, or brings its labels and annotations up to date.
-async fn register(reporter: &Reporter, api: &Api<Node>) -> anyhow::Result<Node> {
+async fn register(reporter: &Reporter, version: &str, api: &Api<Node>) -> anyhow::Result<Node> {
     let name = &reporter.node.name;
     let labels = status::labels(name, &reporter.config.labels);
     let store = skiff_volume::local::Store::new(&reporter.pods.config().dirs);
@@ -305,6 +329,7 @@ async fn register(reporter: &Reporter, api: &Api<Node>) -> anyhow::Result<Node> 
     }
     let mut status = status::status(
         reporter,
+        version,
         &NetworkStatus::default(),
         None,
         &status::Machine::default(),

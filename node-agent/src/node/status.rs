@@ -15,7 +15,7 @@ use skiff_image::Image;
 use skiff_pod::{cgroup::swap, pressure::Condition};
 use skiff_pod_network::HostRoutes;
 use skiff_pod_spec::{huge_pages, quantity};
-use skiff_protocol::kubelet::{self, architecture};
+use skiff_protocol::kubelet::architecture;
 use skiff_traffic::NetworkStatus;
 
 use super::{Reporter, condition::ObservedCondition, network};
@@ -49,9 +49,10 @@ pub(crate) fn labels(node_name: &str, configured: &[(String, String)]) -> BTreeM
     labels
 }
 
-/// Builds the status. Unchanged conditions keep their transition times from `old`.
+/// Builds the status of a kubelet of `version`. Unchanged conditions keep their transition times from `old`.
 pub(super) fn status(
     reporter: &Reporter,
+    version: &str,
     state: &NetworkStatus,
     old: Option<&NodeStatus>,
     machine: &Machine,
@@ -151,16 +152,21 @@ pub(super) fn status(
             }
         })
         .collect();
+    let shown = |ip| reporter.node.shown_ip(ip);
     NodeStatus {
         addresses: Some(addresses(
-            &reporter.node.host_ips(),
-            reporter.node.published_ip(),
+            &Vec::from_iter(reporter.node.host_ips().into_iter().map(shown)),
+            shown(reporter.node.published_ip()),
             &reporter.node.name,
         )),
         capacity: Some(resources),
         allocatable: Some(allocatable),
         conditions: Some(conditions),
-        node_info: Some(system_info(capacity.swap, reporter.pods.config().rootless)),
+        node_info: Some(system_info(
+            version,
+            capacity.swap,
+            reporter.pods.config().rootless,
+        )),
         declared_features: Some(vec![
             skiff_protocol::names::node_feature::POD_LEVEL_RESIZE.to_owned(),
             "RestartAllContainersOnContainerExits".to_owned(),
@@ -252,7 +258,7 @@ fn container_image(image: &Image) -> ContainerImage {
     }
 }
 
-fn system_info(swap_bytes: i64, is_rootless: bool) -> NodeSystemInfo {
+fn system_info(version: &str, swap_bytes: i64, is_rootless: bool) -> NodeSystemInfo {
     let read = |path: &str| {
         fs::read_to_string(path)
             .map(|text| text.trim().to_owned())
@@ -267,7 +273,7 @@ fn system_info(swap_bytes: i64, is_rootless: bool) -> NodeSystemInfo {
         container_runtime_version: format!("skiff://{}", env!("CARGO_PKG_VERSION")),
         kernel_version: read("/proc/sys/kernel/osrelease"),
         kube_proxy_version: String::new(),
-        kubelet_version: format!("{}+skiff", kubelet::VERSION),
+        kubelet_version: format!("{version}+skiff"),
         machine_id: machine.clone(),
         operating_system: "linux".into(),
         os_image: pretty.map_or_else(|| "Linux".into(), |name| name.trim_matches('"').to_owned()),
@@ -331,7 +337,7 @@ mod tests {
     #[test]
     fn swap_and_page_sizes_that_are_gone_are_removed() {
         let with = |swap_bytes, names: &[&str]| NodeStatus {
-            node_info: Some(system_info(swap_bytes, false)),
+            node_info: Some(system_info("v1.37.0", swap_bytes, false)),
             capacity: Some(
                 names
                     .iter()
@@ -351,7 +357,7 @@ mod tests {
 
     #[test]
     fn swap_is_reported_only_by_a_machine_that_has_some() {
-        let swap = |bytes| json!(system_info(bytes, false))["swap"].take();
+        let swap = |bytes| json!(system_info("v1.37.0", bytes, false))["swap"].take();
         assert_eq!(swap(4096), json!({"capacity": 4096}));
         assert_eq!(swap(0), json!(null));
     }

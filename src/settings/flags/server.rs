@@ -5,7 +5,7 @@ use std::{
     path::PathBuf,
 };
 
-use skiff_control::{Component, DualRange, Pool};
+use skiff_control::{Component, DualRange, KubernetesVersion, Pool};
 
 use super::{AcmeArgs, OidcArgs, ScheduleArgs};
 use crate::{
@@ -75,6 +75,10 @@ settings! {
         /// cluster [default: true for a new cluster of `skiff up`, else unchanged]
         #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
         pub class_aliases: Option<bool> => Stored,
+        /// Version of Kubernetes whose API the cluster has, 1.34 to 1.37; stored in the cluster, and can only
+        /// be raised [default: the cluster's; for a new one the latest]
+        #[arg(long, value_name = "VERSION")]
+        pub emulated_version: Option<KubernetesVersion> => Stored,
         /// Let container engines on other machines use the image registry on the API port
         #[arg(long)]
         pub expose_registry: bool => Remembered,
@@ -114,6 +118,7 @@ impl ServerArgs {
             policy: self.audit_policy_file.clone()?,
             path: self.audit_log_path.clone()?,
             unconfirmed_path: None,
+            follows_links: true,
             rotation: skiff_control::audit::Rotation {
                 max_size: self.audit_log_maxsize,
                 max_backups: self.audit_log_maxbackup,

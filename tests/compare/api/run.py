@@ -19,7 +19,7 @@ sys.path.append(str(pathlib.Path(__file__).resolve().parent.parent))
 import cases
 import views
 from compare import Side
-from differences import Report, causes
+from differences import NEWER, Report, causes
 from server import RECONCILED, Server, compact
 
 RECORDED_REQUESTS = 4000
@@ -65,7 +65,10 @@ def main():
     parser.add_argument("--observed", type=int, default=600, help="requests of the second run, with webhooks and the audit log")
     parser.add_argument("--kinds", nargs="+", help="default: all")
     parser.add_argument("--record", type=pathlib.Path, help="where to write answers for control/api/tests/api/recorded.rs")
+    parser.add_argument("--same-version", action="store_true", help="skiff emulates the reference's version, so newer.yaml excuses nothing")
     options = parser.parse_args()
+    if options.same_version:
+        NEWER["differences"].clear()
     print(f"seed {options.seed}", flush=True)
     with tempfile.TemporaryDirectory() as scratch:
         sides = [Side(folder.name, str(folder / "kubeconfig"), "kubectl", scratch) for folder in options.folders]

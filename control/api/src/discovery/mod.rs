@@ -10,6 +10,7 @@ use http::{HeaderMap, HeaderValue, Response, header};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use skiff_resources::Resource;
+use skiff_schema::KubernetesVersion;
 
 pub(crate) use extension::Extension;
 
@@ -32,13 +33,18 @@ pub fn set_commit(commit: &'static str) {
     COMMIT.get_or_init(|| commit);
 }
 
-/// `/version`.
-pub(crate) fn version() -> Bytes {
+/// Returns `/version`. kube-apiserver names the emulated version only in `emulationMinor`. Here all fields
+/// name it, because Helm and scripts read `gitVersion` and `minor`.
+pub(crate) fn version(emulated: KubernetesVersion) -> Bytes {
     let major = skiff_schema::KUBERNETES_MAJOR;
-    let minor = skiff_schema::KUBERNETES_MINOR;
+    let minor = emulated.minor().to_string();
     let value = json!({
         "major": major,
         "minor": minor,
+        "emulationMajor": major,
+        "emulationMinor": minor,
+        "minCompatibilityMajor": major,
+        "minCompatibilityMinor": (emulated.minor() - 1).to_string(),
         "gitVersion": format!("v{major}.{minor}.0+skiff{}", env!("CARGO_PKG_VERSION")),
         "gitCommit": COMMIT.get().copied().unwrap_or_default(),
         "gitTreeState": "clean",

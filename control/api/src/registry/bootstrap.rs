@@ -39,6 +39,7 @@ pub(crate) async fn run(registry: &Registry, advertise: SocketAddr) {
 
 async fn everything(registry: &Registry, advertise: SocketAddr) -> Result<(), Status> {
     registry.fresh(None).await?;
+    registry.store_version().await?;
     let namespaces = NAMESPACES.into_iter().map(namespace);
     ensure_all(registry, namespaces.collect()).await?;
     let mut rest = skiff_auth::bootstrap::objects();

@@ -56,7 +56,8 @@ impl Registry {
         let strategy = &resource.strategy;
         let empty_lists = canonical::empty_list_errors(ctx, resource, Part::Main, &object, &Value::Null);
         canonical::normalize(&mut object);
-        strategy.default_within_limit(&mut object)?;
+        let emulation = self.emulation();
+        emulation.without_later_defaults(resource, &mut object, |new| strategy.default_within_limit(new))?;
         // Before admission, as in Kubernetes: the client does not own what the server adds.
         if tracking == Tracking::Needed {
             track(ctx, resource, "", None, &mut object);
@@ -71,6 +72,7 @@ impl Registry {
         } else {
             self.admission.mutate(&attributes, &mut object).await?;
         }
+        emulation.drop_disabled(resource, &mut object);
         owners::deduplicate(ctx, &mut object, Stage::Admitted);
         admission::certificate::fill_requester(resource, &ctx.user, &mut object);
         let early_warnings = strategy.warnings_before_create(&object);
@@ -91,10 +93,11 @@ impl Registry {
             if let Some(prefix) = &prefix {
                 meta::metadata(&mut object).insert("name".into(), json!(names::generate(prefix)));
             }
-            strategy.prepare_create(&mut object);
+            emulation.without_later_defaults(resource, &mut object, |new| strategy.prepare_create(new));
             canonical::normalize(&mut object);
             let mut errors = strategy.validate(&object);
             errors.extend_from_slice(&empty_lists);
+            errors.extend(emulation.errors(resource, Part::Main, &object, None));
             if !errors.is_empty() && !self.inherits_errors(ctx, resource, &object, &errors) {
                 return Err(Status::invalid(resource, meta::name(&object), &errors));
             }

@@ -65,6 +65,7 @@ impl Registry {
         if operation != Operation::Connect {
             super::identity::fill_namespace(resource, target.namespace, body)?;
             super::canonical::normalize(body);
+            self.emulation().drop_disabled(resource, body);
         }
         if operation == Operation::Create {
             super::managed::track_payload(ctx, subresource, None, body);

@@ -258,7 +258,8 @@ impl Registry {
         let mut errors = canonical::empty_list_errors(ctx, resource, part, new, stored);
         canonical::normalize(new);
         resource.keep_former_defaults(new, old);
-        strategy.default_within_limit(new)?;
+        let emulation = self.emulation();
+        emulation.without_later_defaults(resource, new, |new| strategy.default_within_limit(new))?;
         // Before admission, as in Kubernetes: the client does not own what the server adds.
         if update.tracking == Tracking::Needed {
             track(ctx, resource, part.name(), Some(old), new);
@@ -268,11 +269,13 @@ impl Registry {
             ..Attributes::update(self, ctx, resource, part, old)
         };
         self.admission.mutate(&attributes, new).await?;
+        emulation.drop_disabled(resource, new);
         owners::deduplicate(ctx, new, Stage::Admitted);
         resource.keep_metadata(part, new, old);
-        strategy.prepare_update(part, new, old);
+        emulation.without_later_defaults(resource, new, |new| strategy.prepare_update(part, new, old));
         canonical::normalize(new);
         errors.extend(resource.validate_update(part, new, old));
+        errors.extend(emulation.errors(resource, part, new, Some(old)));
         if !errors.is_empty() {
             return Err(Status::invalid(resource, target.name, &errors));
         }

@@ -154,10 +154,14 @@ pub fn parse(
                     value
                 }
             };
-            let problems = match layout {
+            let mut problems = match layout {
                 Some(layout) => layout.prune(&mut value).map_err(text)?,
                 None => Vec::new(),
             };
+            // Protobuf skips unknown fields silently, also those that are later than the emulated version.
+            if matches!(syntax, Syntax::Protobuf) {
+                problems.clear();
+            }
             (value, problems)
         }
     };

@@ -5,11 +5,15 @@ use std::{collections::HashMap, sync::Arc};
 
 use arc_swap::ArcSwap;
 use skiff_resources::Resource;
+use skiff_schema::KubernetesVersion;
 use tokio::sync::watch;
+
+use crate::emulation::Emulation;
 
 /// The served resources at one moment: the built-in ones, then the custom ones.
 pub struct Catalog {
     generation: u64,
+    emulation: &'static Emulation,
     resources: Vec<Arc<Resource>>,
     /// With the storage versions that are not served.
     custom: Vec<Arc<Resource>>,
@@ -17,8 +21,8 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    fn new(generation: u64, custom: Vec<Arc<Resource>>) -> Self {
-        let mut resources = skiff_resources::table().to_vec();
+    fn new(generation: u64, emulation: &'static Emulation, custom: Vec<Arc<Resource>>) -> Self {
+        let mut resources = emulation.resources().to_vec();
         let is_served =
             |resource: &&Arc<Resource>| resource.custom.as_ref().is_none_or(|custom| custom.served);
         resources.extend(custom.iter().filter(is_served).cloned());
@@ -31,6 +35,7 @@ impl Catalog {
         }
         Self {
             generation,
+            emulation,
             resources,
             custom,
             by_plural,
@@ -40,6 +45,11 @@ impl Catalog {
     /// Rises with every change of the catalog on this server.
     pub fn generation(&self) -> u64 {
         self.generation
+    }
+
+    /// The API that the built-in resources are of.
+    pub(crate) fn emulation(&self) -> &'static Emulation {
+        self.emulation
     }
 
     /// Every resource, in discovery order.
@@ -86,7 +96,8 @@ pub(super) struct CurrentCatalog {
 
 impl Default for CurrentCatalog {
     fn default() -> Self {
-        let catalog = Arc::new(Catalog::new(0, Vec::new()));
+        let latest = Emulation::of(KubernetesVersion::LATEST);
+        let catalog = Arc::new(Catalog::new(0, latest, Vec::new()));
         Self {
             current: ArcSwap::new(catalog.clone()),
             changes: watch::Sender::new(catalog),
@@ -103,6 +114,22 @@ impl CurrentCatalog {
         self.changes.subscribe()
     }
 
+    pub(super) fn emulation(&self) -> &'static Emulation {
+        self.current.load().emulation
+    }
+
+    pub(super) fn replace_emulation(&self, emulation: &'static Emulation) {
+        self.changes.send_if_modified(|catalog| {
+            if catalog.emulation.version() == emulation.version() {
+                return false;
+            }
+            let custom = catalog.custom.clone();
+            *catalog = Arc::new(Catalog::new(catalog.generation + 1, emulation, custom));
+            self.current.store(catalog.clone());
+            true
+        });
+    }
+
     pub(super) fn replace_custom(&self, custom: Vec<Arc<Resource>>) {
         self.changes.send_if_modified(|catalog| {
             if catalog
@@ -113,7 +140,7 @@ impl CurrentCatalog {
             {
                 return false;
             }
-            *catalog = Arc::new(Catalog::new(catalog.generation + 1, custom));
+            *catalog = Arc::new(Catalog::new(catalog.generation + 1, catalog.emulation, custom));
             self.current.store(catalog.clone());
             true
         });

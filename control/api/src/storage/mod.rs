@@ -23,6 +23,7 @@ mod seal;
 pub(crate) mod sleep;
 pub(crate) mod unreadable;
 mod verified;
+mod version;
 
 use std::sync::{Arc, OnceLock};
 
@@ -50,6 +51,7 @@ pub(crate) use pod_index::selected_node;
 pub(crate) use read::narrowed;
 pub use seal::DATA_KEYS_PREFIX;
 pub(crate) use seal::plain;
+pub use version::VersionError;
 
 use crate::{
     front_proxy::FrontProxy,
@@ -175,7 +177,7 @@ impl Storage {
 
     /// Whether an admission plugin is enabled.
     pub(crate) fn runs(&self, plugin: Plugin) -> bool {
-        !self.profile().disabled_plugins.contains(&plugin)
+        !self.profile().disabled_plugins.contains(&plugin) && self.emulation().has_plugin(plugin)
     }
 
     pub(crate) fn codec(&self) -> &Codec {

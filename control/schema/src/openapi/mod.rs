@@ -18,7 +18,7 @@ use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha512};
 
-use crate::{KUBERNETES_MAJOR, KUBERNETES_MINOR};
+use crate::{KubernetesVersion, Subset};
 pub use custom::CustomRow;
 pub use inline::{inline_schema, with_object_fields};
 use paths::Paths;
@@ -29,6 +29,23 @@ pub const V2_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0
 /// Media type of [`v2_protobuf`] in the `Accept` of all kubectls. Not for answers: no client can parse it as
 /// a media type.
 pub const V2_PROTOBUF_ACCEPTED: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
+
+/// The version of Kubernetes that a document describes.
+#[derive(Clone, Copy, Debug)]
+pub struct Edition<'a> {
+    /// The version that the document names.
+    pub version: KubernetesVersion,
+    /// The types of that version.
+    pub types: &'a Subset,
+}
+
+impl Edition<'_> {
+    /// The version that the types are from.
+    pub const LATEST: Self = Self {
+        version: KubernetesVersion::LATEST,
+        types: Subset::ALL,
+    };
+}
 
 /// A kind that is served, as a row of the resource table.
 #[derive(Clone, Debug)]
@@ -91,7 +108,7 @@ pub fn v3_index<'a>(documents: impl IntoIterator<Item = (&'a str, &'a str)>) -> 
 }
 
 /// The version 3 document of a group version, from the rows that belong to it.
-pub fn v3(group: &str, version: &str, rows: &[Row<'_>]) -> Bytes {
+pub fn v3(group: &str, version: &str, rows: &[Row<'_>], edition: Edition<'_>) -> Bytes {
     let rows = rows
         .iter()
         .filter(|row| row.group == group && row.version == version);
@@ -99,10 +116,10 @@ pub fn v3(group: &str, version: &str, rows: &[Row<'_>]) -> Bytes {
     let paths = Paths::new(Format::V3, &mut schemas).of_rows(rows);
     let document = json!({
         "openapi": "3.0.0",
-        "info": info(),
+        "info": info(edition.version),
         "paths": paths,
         "components": {
-            "schemas": schemas.build(),
+            "schemas": schemas.build(edition.types),
             "securitySchemes": {"BearerToken": security()},
         },
     });
@@ -110,30 +127,30 @@ pub fn v3(group: &str, version: &str, rows: &[Row<'_>]) -> Bytes {
 }
 
 /// The version 2 document in JSON.
-pub fn v2(rows: &[Row<'_>]) -> Bytes {
-    Bytes::from(v2_document(rows).to_string())
+pub fn v2(rows: &[Row<'_>], edition: Edition<'_>) -> Bytes {
+    Bytes::from(v2_document(rows, edition).to_string())
 }
 
 /// The version 2 document as the protobuf message `openapi.v2.Document` ([`V2_PROTOBUF`]).
-pub fn v2_protobuf(rows: &[Row<'_>]) -> Bytes {
-    Bytes::from(gnostic::document(&v2_document(rows)))
+pub fn v2_protobuf(rows: &[Row<'_>], edition: Edition<'_>) -> Bytes {
+    Bytes::from(gnostic::document(&v2_document(rows, edition)))
 }
 
-fn v2_document(rows: &[Row<'_>]) -> Value {
+fn v2_document(rows: &[Row<'_>], edition: Edition<'_>) -> Value {
     let mut schemas = Schemas::new(Format::V2);
     let paths = Paths::new(Format::V2, &mut schemas).of_rows(rows.iter());
     json!({
         "swagger": "2.0",
-        "info": info(),
+        "info": info(edition.version),
         "paths": paths,
-        "definitions": schemas.build(),
+        "definitions": schemas.build(edition.types),
         "securityDefinitions": {"BearerToken": security()},
         "security": [{"BearerToken": []}],
     })
 }
 
-fn info() -> Value {
-    json!({"title": "Kubernetes", "version": format!("v{KUBERNETES_MAJOR}.{KUBERNETES_MINOR}.0")})
+fn info(version: KubernetesVersion) -> Value {
+    json!({"title": "Kubernetes", "version": format!("v{version}.0")})
 }
 
 fn security() -> Value {

@@ -8,6 +8,7 @@ use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
 use super::{CustomRow, Row, custom, roots::ROOTS};
+use crate::Subset;
 use crate::facts::{self, Field, ListKind, MERGE, REPLACE, REQUIRED, RETAIN, Shape, Struct};
 
 /// The version of the OpenAPI format. The versions differ in their references and in the value forms that
@@ -50,14 +51,9 @@ impl Schemas {
         }
     }
 
-    /// Adds the type called `name` and all it refers to.
+    /// Adds the type called `name`.
     pub(super) fn add(&mut self, name: &'static str) {
-        if !self.wanted.insert(name) {
-            return;
-        }
-        for field in facts::named(name).map_or(&[][..], |of| of.fields) {
-            self.add_shape(field.shape);
-        }
+        self.wanted.insert(name);
     }
 
     /// Adds a type by a name that may be that of a custom kind, which [`add_custom`](Self::add_custom) has
@@ -78,25 +74,21 @@ impl Schemas {
         self.custom.extend(custom::schemas(row, schema, self.format));
     }
 
-    fn add_shape(&mut self, shape: Shape) {
-        match shape {
-            Shape::Object(of) | Shape::Granular(of) => self.add(of.name),
-            Shape::List(list) => self.add_shape(list.items),
-            Shape::Map(map) => self.add_shape(map.values),
-            other => {
-                if let Some(name) = special_name(other) {
-                    self.add(name);
+    /// Returns the added schemas and all that they refer to, by name.
+    pub(super) fn build(mut self, types: &Subset) -> Map<String, Value> {
+        let mut pending = Vec::from_iter(self.wanted.iter().copied());
+        while let Some(name) = pending.pop() {
+            let fields = types.named(name).map_or(&[][..], |of| of.fields);
+            for referred in fields.iter().filter_map(|field| referred_type(field.shape)) {
+                if self.wanted.insert(referred) {
+                    pending.push(referred);
                 }
             }
         }
-    }
-
-    /// All schemas added, by name.
-    pub(super) fn build(self) -> Map<String, Value> {
         let texts = Texts::of(&self.wanted);
         let mut schemas = self.custom;
         for name in &self.wanted {
-            let schema = match facts::named(name) {
+            let schema = match types.named(name) {
                 Some(of) => object(of, self.format, &texts),
                 None => special(name, self.format, &texts),
             };
@@ -134,6 +126,16 @@ impl Texts {
             .get(field)?
             .get("description")?
             .as_str()
+    }
+}
+
+/// Returns the published name of the type of a value, or of its elements.
+fn referred_type(shape: Shape) -> Option<&'static str> {
+    match shape {
+        Shape::Object(of) | Shape::Granular(of) => Some(of.name),
+        Shape::List(list) => referred_type(list.items),
+        Shape::Map(map) => referred_type(map.values),
+        other => special_name(other),
     }
 }
 
@@ -290,7 +292,7 @@ fn list_text(of: &Struct, field: &Field) -> Option<&'static str> {
 fn group_version_kinds(of: &'static Struct) -> Vec<Value> {
     facts::kinds()
         .iter()
-        .filter(|(_, _, other)| std::ptr::eq(*other, of))
+        .filter(|(_, _, other)| other.name == of.name)
         .map(|(api_version, kind, _)| {
             let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
             json!({"group": group, "version": version, "kind": kind})
