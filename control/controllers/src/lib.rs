@@ -31,10 +31,11 @@ use tokio_util::sync::CancellationToken;
 pub use access::certificate::{CertificateAuthority, IssueError, Usage};
 pub use lifecycle::crd::Definition;
 pub use lifecycle::node::ranges as pod_ranges;
+pub use lifecycle::systempod::Liveness;
 use machinery::{Caches, Client, Clock, Recorder};
 pub use machinery::{Metrics, supervise_loop};
 pub use network::gateway::resolve_gateways;
-pub use network::loadbalancer::{Pool, PoolError};
+pub use network::loadbalancer::{Network as PoolNetwork, Pool, PoolError};
 pub use registration::Scope;
 pub use storage::{
     localvolume::RETAINED_BY_RESTORE,
@@ -67,6 +68,8 @@ pub struct Config {
     pub has_gateway: bool,
     /// Whether the HorizontalPodAutoscaler controller runs.
     pub has_autoscaler: bool,
+    /// The servers' liveness in a kind cluster, which has system pods; `None` in any other.
+    pub system_pods: Option<Liveness>,
     /// The controllers' work queue metrics.
     pub metrics: Metrics,
 }

@@ -7,7 +7,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 use crate::{
     Config,
     access::{accounttoken, aggregation, certificate, policystatus, resourcequota, rootca, serviceaccount},
-    lifecycle::{crd, eviction, expiry, flowschema, garbage, migration, namespace, node, podgc},
+    lifecycle::{crd, eviction, expiry, flowschema, garbage, migration, namespace, node, podgc, systempod},
     machinery::{Client, Controller, Metrics, Worker, supervise},
     network::{endpointslice, gateway, ingress, ipaddress, loadbalancer, servicecidr, sleep},
     scheduler, simulated_node,
@@ -119,6 +119,9 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     }
     list.add("scheduler", "kube-scheduler", scheduler::Scheduler::new);
     list.add("foreign-pods", "kube-scheduler", scheduler::foreign::Controller::new);
+    if let Some(servers) = &config.system_pods {
+        list.add("system-pods", "system-pod-controller", |client| systempod::Controller::new(client, servers.clone()));
+    }
     if config.scope == Scope::Simulation {
         list.add("simulated-node", "simulated-node", simulated_node::Controller::new);
     }

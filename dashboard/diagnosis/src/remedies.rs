@@ -87,6 +87,7 @@ pub(crate) const TABLE: &[(&str, WarningLifetime, &str)] = &[
     ("MountPropagationLimited PrivilegesLimited", Limit, "Do what the message says, run the pod on a node that supports this (docs/reference/differences.md), or accept the difference."),
     ("HostNetworkLimited", Limit, "Use the pod network with a hostPort, or remove the cause that the message names."),
     ("HostPathNotWritable HostPathNotReadable DeviceAccess", Obstacle, "Run the message's command on node {node}, or change the pod as it says."),
+    ("HostPathLeftOnHost", Limit, "Copy the files into the node with `docker cp`, if the pod needs them (docs/reference/kind.md)."),
     ("HostPath*", Limit, "Name a path that the node's user owns (docs/reference/add-ons.md)."),
     ("FailedHostPort", Followed(Bad), "Choose a hostPort from 1024 that is free, free this one, or do what the message says."),
     ("NetworkPolicyTooLarge", Followed(Bad), "Remove or simplify NetworkPolicies of this namespace."),
@@ -124,7 +125,7 @@ pub(crate) const TABLE: &[(&str, WarningLifetime, &str)] = &[
     ("AddressNotAnnounced", Retried, "Confirm a restored cluster whose original has stopped for good. Otherwise run a node as root in the address's subnet, or route the address to a node yourself."),
     ("WakeFailed CannotWake", Restated, "Fix the pods behind the Service, or raise its wake timeout (docs/reference/scale-to-zero.md)."),
     ("CannotSleep", Restated, "Remove the obstacle that the message names, or the Service's sleep annotation."),
-    ("InvalidDNSConfig IgnoredDNSConfig", Followed(Warn), "Correct that line of the ConfigMap coredns-custom."),
+    ("InvalidDNSConfig IgnoredDNSConfig", Followed(Warn), "Correct that line of the ConfigMap."),
     // Ingresses and Gateways
     ("MissingService ServiceNotFound MissingPort PortNotFound", Restated, "Name a Service of the same namespace, and one of its ports."),
     ("PortUnavailable", Restated, "Give the listener a port from 1024 that is free, or do what the message says."),

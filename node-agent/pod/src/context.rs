@@ -28,6 +28,10 @@ pub(crate) const USE_A_ROOT_NODE: &str = "use a node that runs as root (`sudo sk
 pub struct Config {
     /// The agent's directories.
     pub dirs: NodeDirs,
+    /// The places of the node's paths.
+    pub paths: skiff_host_paths::HostPaths,
+    /// The first process of a node that has a PID namespace of its own.
+    pub node_init: Option<u32>,
     /// Whether the agent runs in a user namespace.
     pub rootless: bool,
     /// Whether the agent's user namespace maps only one user ID.
@@ -48,6 +52,8 @@ pub struct Config {
     pub allowed_unsafe_sysctls: Vec<String>,
     /// Whether containers without a seccomp profile get `RuntimeDefault`.
     pub seccomp_default: bool,
+    /// Whether the cluster is kind's, and has pods that only stand for a part of skiff.
+    pub has_system_pods: bool,
 }
 
 /// The other parts of the agent that pods depend on.
@@ -121,7 +127,7 @@ impl Context {
             domain: &self.config.cluster_domain,
             dns: self.config.cluster_dns,
             host_resolv_conf: resolv_conf.as_deref(),
-            host_hosts: &etc::read_host_file("/etc/hosts"),
+            host_hosts: &etc::read_host_file(self.config.paths.locate("/etc/hosts".as_ref())),
             node_name: &self.node.name,
         };
         etc::write(&dirs.data, pod, ip, &cluster)

@@ -54,6 +54,7 @@ mod shared;
 mod status;
 pub mod supervisors;
 mod sysctls;
+mod system;
 mod terminations;
 pub mod trial;
 mod users;
@@ -71,4 +72,5 @@ pub use self::{
     quiesce::{Paused, QuiesceError},
     runtime_class::HANDLERS as RUNTIME_HANDLERS,
     shared::{PodState, PodWorker},
+    system::SystemPod,
 };

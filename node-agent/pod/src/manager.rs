@@ -42,6 +42,7 @@ use crate::{
     saved::SavedPod,
     shared::{PodState, PodWorker},
     supervisors,
+    system::{SystemPod, SystemPods},
     terminations::TerminationLabels,
     worker,
 };
@@ -55,6 +56,7 @@ const TRIM_AFTER: Duration = Duration::from_secs(3);
 pub struct Pods {
     context: Arc<Context>,
     pods: Arc<RwLock<BTreeMap<String, PodWorker>>>,
+    system: Arc<SystemPods>,
     is_synced: Arc<AtomicBool>,
 }
 
@@ -87,6 +89,7 @@ impl Pods {
         let manager = Self {
             context: Arc::clone(&context),
             pods: Arc::default(),
+            system: Arc::default(),
             is_synced: Arc::default(),
         };
         let (done, finished) = mpsc::unbounded_channel();
@@ -155,6 +158,11 @@ impl Pods {
             object.metadata.creation_timestamp.as_ref().map(|time| time.0)
         });
         found.last().map(|running| Arc::clone(&running.state))
+    }
+
+    /// Returns the system pod with this name.
+    pub fn find_system(&self, ns: &str, pod: &str) -> Option<SystemPod> {
+        self.system.find(ns, pod)
     }
 
     pub(crate) fn node(&self) -> Arc<skiff_node_client::NodeContext> {
@@ -251,6 +259,7 @@ impl Pods {
                         self.sweep(&listed);
                     }
                     arrivals.retain(|uid| listed.contains(uid));
+                    self.system.retain(|uid| listed.contains(uid));
                     self.take(std::mem::take(&mut listing), &mut arrivals, &done);
                     first_list = None;
                     if shows_deletions {
@@ -261,6 +270,7 @@ impl Pods {
                 Some(Event::Apply(pod)) => self.take(vec![pod], &mut arrivals, &done),
                 Some(Event::Delete(pod)) => {
                     arrivals.retain(|other| other != uid(&pod));
+                    self.system.retain(|other| other != uid(&pod));
                     context.allocations.release(uid(&pod));
                     if let Some(running) = self.pods.read().get(uid(&pod)) {
                         let _ = running.sender.send(Msg::Gone);
@@ -280,6 +290,15 @@ impl Pods {
         // A pod without a spec stands in for an undecodable one, whose worker goes on with the last version
         // that it got.
         for mut pod in pods.into_iter().filter(|pod| pod.spec.is_some()) {
+            if context.config.has_system_pods && self.system.note(&pod) {
+                // It has a worker if its image has changed, or if an agent of an earlier release took it.
+                arrivals.retain(|other| other != uid(&pod));
+                context.allocations.release(uid(&pod));
+                if let Some(running) = self.pods.read().get(uid(&pod)) {
+                    running.remove();
+                }
+                continue;
+            }
             let known = self.state(uid(&pod)).map(|state| state.pod());
             confine::apply(context, &mut pod, known.as_deref());
             if pod::ended(&pod).is_some() {

@@ -23,7 +23,7 @@ mod spdy;
 pub mod transfer;
 pub mod tunnel;
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
@@ -83,12 +83,26 @@ pub trait SessionControl: Send + Sync {
 
 /// The log files of one instance of a container.
 pub struct LogFiles {
-    /// The current log file in CRI format (`<RFC 3339 nano> stdout|stderr F|P <text>`); rotated ones are
-    /// beside it with a suffix (`.1` is the youngest).
+    /// The current log file; rotated ones are beside it with a suffix (`.1` is the youngest).
     pub path: PathBuf,
     /// Resolves when that instance stops writing, which ends a follow. `None` if it has already stopped.
     pub stopped: Option<BoxFuture<'static, ()>>,
+    /// The format of the lines.
+    pub format: LogFormat,
 }
+
+/// The format of a log file.
+#[derive(Clone)]
+pub enum LogFormat {
+    /// The CRI format: `<RFC 3339 nano> stdout|stderr F|P <text>`.
+    Container,
+    /// The log of a server or an agent, which is rotated by a copy and a truncation. Only the lines that the
+    /// filter accepts are served.
+    Process(LineFilter),
+}
+
+/// Tells whether a line of a log is wanted.
+pub type LineFilter = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
 
 /// The pod address that a connection goes to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,4 +1,5 @@
-//! Applies the ConfigMap `kube-system/coredns-custom` to the cluster DNS.
+//! Applies the ConfigMap `kube-system/coredns-custom` to the cluster DNS, and in a kind cluster also the
+//! Corefile in `kube-system/coredns`.
 //!
 //! The last valid version is kept on disk, for an agent that starts while the ConfigMap is broken or the API
 //! is down.
@@ -18,10 +19,13 @@ use skiff_netns_proxy::dns::{
 };
 use skiff_node_client::retry;
 use skiff_pod_network::PodNetwork;
-use skiff_protocol::names::custom_dns::{CONFIG_MAP, NAMESPACE};
+use skiff_protocol::names::{
+    custom_dns::{CONFIG_MAP, NAMESPACE},
+    system_pod::COREFILE_MAP,
+};
 use skiff_support::AtomicFile;
 use skiff_tasks::offload::in_place;
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::{
     context::Context,
@@ -29,17 +33,17 @@ use crate::{
     events::{Finder, Problem},
 };
 
-/// The saved ConfigMap, in the data directory.
-const FILE: &str = "coredns-custom.json";
+type Parse = fn(&BTreeMap<String, String>, &Cluster) -> Result<(Custom, Vec<custom::Error>), custom::Error>;
 
-/// Applies the saved configuration, and follows the ConfigMap in the background.
+/// Applies the saved configuration, and follows the ConfigMaps in the background.
 pub(crate) fn start(context: &Context, network: &Arc<PodNetwork>, dns: Arc<Dns>) {
     let config = &context.config;
-    let client = &context.node.client;
     let mut changes = network.range_changes();
-    let mut loader = Loader {
+    let loader = |name, parse| Loader {
+        name,
+        parse,
         valid: None,
-        file: config.data_dir.join(FILE),
+        file: config.data_dir.join(format!("{name}.json")),
         cluster: Cluster {
             domain: config.cluster_domain.clone(),
             dns: config.cluster_dns.into(),
@@ -47,12 +51,18 @@ pub(crate) fn start(context: &Context, network: &Arc<PodNetwork>, dns: Arc<Dns>)
             sources: network.node_address().all().collect(),
         },
     };
-    if let Some(custom) = in_place(|| loader.restore()) {
-        dns.set_custom(custom);
+    let mut loaders = vec![loader(CONFIG_MAP, custom::parse as Parse)];
+    if config.has_corefile {
+        loaders.push(loader(COREFILE_MAP, custom::parse_corefile));
     }
-    let loader = Arc::new(Mutex::new(loader));
+    in_place(|| {
+        loaders.iter_mut().for_each(Loader::restore);
+        apply(&loaders, &dns);
+    });
+    let names = Vec::from_iter(loaders.iter().map(|loader| loader.name));
+    let loaders = Arc::new(Mutex::new(loaders));
     context.tasks.spawn({
-        let loader = Arc::clone(&loader);
+        let loaders = Arc::clone(&loaders);
         let dns = Arc::clone(&dns);
         let network = Arc::downgrade(network);
         // A server in an added range is asked through the pod network.
@@ -60,31 +70,51 @@ pub(crate) fn start(context: &Context, network: &Arc<PodNetwork>, dns: Arc<Dns>)
             while changes.changed().await.is_ok()
                 && let Some(network) = network.upgrade()
             {
-                let mut loader = loader.lock();
-                loader.cluster.ranges = network.cluster_networks();
-                if let Some(custom) = in_place(|| loader.current()) {
-                    dns.set_custom(custom);
+                let mut loaders = loaders.lock();
+                for loader in loaders.iter_mut() {
+                    loader.cluster.ranges = network.cluster_networks();
                 }
+                in_place(|| apply(&loaders, &dns));
             }
         }
     });
-    let problems = context.problems.clone();
-    context
-        .tasks
-        .spawn(follow(Api::namespaced(client.clone(), NAMESPACE), move |map| {
-            let mut loader = loader.lock();
-            let (custom, problem) = in_place(|| loader.load(map));
-            if let Some(custom) = custom {
-                dns.set_custom(custom);
+    for (index, name) in names.into_iter().enumerate() {
+        let api = Api::namespaced(context.node.client.clone(), NAMESPACE);
+        let loaders = Arc::clone(&loaders);
+        let dns = Arc::clone(&dns);
+        let problems = context.problems.clone();
+        context.tasks.spawn(follow(api, name, move |map| {
+            let mut loaders = loaders.lock();
+            let exists = map.metadata.uid.is_some();
+            let (is_valid, problem) = in_place(|| loaders[index].load(map));
+            if is_valid {
+                in_place(|| apply(&loaders, &dns));
             }
-            problems.set::<ConfigMap>(CONFIG_MAP, Finder::Shared("skiff-dns"), problem);
+            if let Some(problem) = &problem {
+                warn!(
+                    config_map = name,
+                    problem = problem.message,
+                    "the DNS configuration has faults"
+                );
+            } else if exists {
+                info!(config_map = name, "applied the DNS configuration");
+            }
+            problems.set::<ConfigMap>(name, Finder::Shared("skiff-dns"), problem);
         }));
+    }
 }
 
-/// Passes on each version of the ConfigMap, and an empty one if there is none.
-pub(crate) async fn follow(api: Api<ConfigMap>, apply: impl Fn(ConfigMap)) {
-    earlier_releases::wait_for_custom_dns(&api).await;
-    let selector = format!("metadata.name={CONFIG_MAP}");
+/// Puts the last valid versions into force. The rules of an earlier ConfigMap take precedence.
+fn apply(loaders: &[Loader], dns: &Dns) {
+    if let Some(custom) = loaders.iter().filter_map(Loader::current).reduce(Custom::over) {
+        dns.set_custom(custom);
+    }
+}
+
+/// Passes on each version of a ConfigMap, and an empty one if there is none.
+pub(crate) async fn follow(api: Api<ConfigMap>, name: &'static str, apply: impl Fn(ConfigMap)) {
+    earlier_releases::wait_for_custom_dns(&api, name).await;
+    let selector = format!("metadata.name={name}");
     let mut changes = retry::watch(api, watcher::Config::default().fields(&selector));
     let mut listed: Option<ConfigMap> = None;
     while let Some(event) = changes.next().await {
@@ -99,6 +129,10 @@ pub(crate) async fn follow(api: Api<ConfigMap>, apply: impl Fn(ConfigMap)) {
 }
 
 struct Loader {
+    /// The name of the ConfigMap.
+    name: &'static str,
+    parse: Parse,
+    /// The saved ConfigMap, in the data directory.
     file: PathBuf,
     cluster: Cluster,
     /// The data of the last valid version.
@@ -107,23 +141,26 @@ struct Loader {
 
 impl Loader {
     /// Reads the saved configuration. An unreadable one counts as absent, because the API has the original.
-    fn restore(&mut self) -> Option<Custom> {
-        let map: ConfigMap = serde_json::from_slice(&fs::read(&self.file).ok()?).ok()?;
-        self.valid = map.data;
-        self.current()
+    fn restore(&mut self) {
+        if let Ok(text) = fs::read(&self.file)
+            && let Ok(map) = serde_json::from_slice::<ConfigMap>(&text)
+        {
+            self.valid = map.data;
+        }
     }
 
     fn current(&self) -> Option<Custom> {
-        Some(custom::parse(self.valid.as_ref()?, &self.cluster).ok()?.0)
+        Some((self.parse)(self.valid.as_ref()?, &self.cluster).ok()?.0)
     }
 
-    /// Returns and saves the configuration if it is valid. All its faults are reported as one problem.
-    fn load(&mut self, map: ConfigMap) -> (Option<Custom>, Option<Problem>) {
+    /// Keeps and saves the configuration if it is valid, and returns whether it is. All its faults are reported
+    /// as one problem.
+    fn load(&mut self, map: ConfigMap) -> (bool, Option<Problem>) {
+        let name = self.name;
         let uid = map.metadata.uid.unwrap_or_default();
         let data = map.data.unwrap_or_default();
-        let problem = |reason: &'static str, message: String| {
-            Problem::new(NAMESPACE, CONFIG_MAP, &uid, reason, message)
-        };
+        let problem =
+            |reason: &'static str, message: String| Problem::new(NAMESPACE, name, &uid, reason, message);
         let refuse = |why: String| {
             Some(problem(
                 "InvalidDNSConfig",
@@ -132,11 +169,11 @@ impl Loader {
         };
         // `kubectl create configmap --from-file` puts UTF-16 and Latin-1 files in `binaryData`.
         if let Some((key, _)) = map.binary_data.iter().flatten().next() {
-            return (None, refuse(format!("{key} is in binaryData; save it as UTF-8")));
+            return (false, refuse(format!("{key} is in binaryData; save it as UTF-8")));
         }
-        let (custom, ignored) = match custom::parse(&data, &self.cluster) {
-            Ok(parsed) => parsed,
-            Err(error) => return (None, refuse(error.to_string())),
+        let ignored = match (self.parse)(&data, &self.cluster) {
+            Ok((_, ignored)) => ignored,
+            Err(error) => return (false, refuse(error.to_string())),
         };
         self.valid = Some(data.clone());
         if let Err(error) = self.save(data) {
@@ -144,10 +181,7 @@ impl Loader {
         }
         let ignored: Vec<String> = ignored.iter().map(ToString::to_string).collect();
         let message = (!ignored.is_empty()).then(|| format!("Ignored: {}", ignored.join("; ")));
-        (
-            Some(custom),
-            message.map(|message| problem("IgnoredDNSConfig", message)),
-        )
+        (true, message.map(|message| problem("IgnoredDNSConfig", message)))
     }
 
     fn save(&self, data: BTreeMap<String, String>) -> io::Result<()> {
@@ -177,8 +211,10 @@ mod tests {
     fn only_a_valid_version_replaces_the_saved_one() {
         let dir = tempfile::tempdir().unwrap();
         let mut loader = Loader {
+            name: CONFIG_MAP,
+            parse: custom::parse,
             valid: None,
-            file: dir.path().join(FILE),
+            file: dir.path().join("saved.json"),
             cluster: Cluster {
                 domain: "cluster.local".into(),
                 dns: [10, 96, 0, 10].into(),
@@ -187,11 +223,12 @@ mod tests {
             },
         };
         let load = |loader: &mut Loader, map: Value| {
-            let (custom, problem) = loader.load(serde_json::from_value(map).unwrap());
-            (custom.is_some(), problem.map(|problem| problem.reason))
+            let (is_valid, problem) = loader.load(serde_json::from_value(map).unwrap());
+            (is_valid, problem.map(|problem| problem.reason))
         };
         fs::write(&loader.file, "{\"da").unwrap();
-        assert!(loader.restore().is_none());
+        loader.restore();
+        assert!(loader.current().is_none());
         assert_eq!(
             load(&mut loader, json!({"data": {"a.override": "log"}})),
             (true, Some("IgnoredDNSConfig"))
@@ -201,7 +238,9 @@ mod tests {
             json!({"binaryData": {"a.override": "//4="}}),
         ] {
             assert_eq!(load(&mut loader, bad), (false, Some("InvalidDNSConfig")));
-            assert!(loader.restore().is_some());
+            loader.valid = None;
+            loader.restore();
+            assert!(loader.current().is_some());
         }
         assert_eq!(load(&mut loader, json!({})), (true, None));
         assert!(!loader.file.exists());

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use skiff_netns_proxy::Protocol;
 use skiff_protocol::{
     gateway::{REPORT_ANNOTATION, Report, Socket},
-    names::{custom_dns::CONFIG_MAP, ingress::LISTENERS},
+    names::ingress::LISTENERS,
 };
 use tracing::{debug, info};
 
@@ -77,8 +77,8 @@ impl EarlierPorts {
 
 /// Waits while the server refuses the ConfigMap of custom DNS. Servers up to 0.2.0 answer 403 to nodes, and a
 /// watch would log that every few seconds.
-pub(crate) async fn wait_for_custom_dns(api: &Api<ConfigMap>) {
-    while matches!(api.get(CONFIG_MAP).await, Err(kube::Error::Api(status)) if status.code == 403) {
+pub(crate) async fn wait_for_custom_dns(api: &Api<ConfigMap>, name: &str) {
+    while matches!(api.get(name).await, Err(kube::Error::Api(status)) if status.code == 403) {
         debug!("the server does not offer custom DNS");
         tokio::time::sleep(skiff_support::backoff::jittered(FORBIDDEN_DELAY)).await;
     }
@@ -126,7 +126,7 @@ mod tests {
     use http::Response;
     use k8s_openapi::api::networking::v1::Ingress;
     use serde_json::json;
-    use skiff_protocol::names::custom_dns::NAMESPACE;
+    use skiff_protocol::names::custom_dns::{CONFIG_MAP, NAMESPACE};
     use tokio::time::Instant;
 
     use super::*;
@@ -161,7 +161,7 @@ mod tests {
             std::future::ready(Ok::<_, Infallible>(response))
         });
         let api = Api::namespaced(Client::new(server, ""), NAMESPACE);
-        let following = follow(api, |_| panic!("a refusal is no deletion"));
+        let following = follow(api, CONFIG_MAP, |_| panic!("a refusal is no deletion"));
         assert!(
             tokio::time::timeout(FORBIDDEN_DELAY * 4, following)
                 .await

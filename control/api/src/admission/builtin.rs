@@ -125,6 +125,7 @@ pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Ve
             if storage.runs(Plugin::NodeRestriction) {
                 node::check_delete(ctx, resource, object)?;
             }
+            super::system_pod::warn_of_delete(attributes);
             return Ok(Vec::new());
         }
         _ if !storage.runs(Plugin::NodeRestriction) => {}
@@ -195,6 +196,7 @@ fn validate_additions(attributes: &Attributes<'_>, object: &Value) -> Result<Vec
         warnings.extend(super::volumes::alias_warning(storage, resource, object));
         warnings.extend(super::volume_settings::check(attributes, object)?);
         warnings.extend(super::rootless::warnings(attributes, object));
+        warnings.extend(super::system_pod::check(attributes, object)?);
         warnings.extend(sleep_warnings);
     }
     Ok(warnings)

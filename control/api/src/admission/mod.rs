@@ -33,6 +33,7 @@ mod security;
 mod service_account;
 mod signer;
 mod sleep;
+pub(crate) mod system_pod;
 mod topology;
 mod virtual_ip;
 mod volume_labels;

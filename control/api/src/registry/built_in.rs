@@ -13,7 +13,7 @@ use skiff_resources::{
     value::list,
 };
 
-use super::{DeleteOptions, Registry, Target, bootstrap, default_class, meta};
+use super::{DeleteOptions, Registry, Target, bootstrap, default_class, kind_objects, meta};
 use crate::{Component, DualRange, status::Status};
 
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -51,7 +51,8 @@ pub(crate) async fn create_missing(registry: &Registry, disabled: &[Component], 
         let creates = objects
             .into_iter()
             .map(|object| bootstrap::ensure(registry, object));
-        let mut results = join_all(creates).await;
+        let (mut results, of_kind) = futures::join!(join_all(creates), kind_objects::ensure(registry));
+        results.push(of_kind);
         results.push(mark_range_ready(registry).await);
         if !has_ingress {
             results.push(remove_ingress_class(registry).await);

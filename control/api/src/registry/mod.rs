@@ -16,6 +16,7 @@ mod delete;
 mod drain;
 mod evict;
 pub(crate) mod identity;
+mod kind_objects;
 pub(crate) mod managed;
 mod owners;
 mod patch;

@@ -11,6 +11,7 @@ use skiff_auth::{
     rbac::Policy,
 };
 use skiff_protocol::ingress::nginx;
+use skiff_protocol::names::system_pod::{COREFILE_MAP, Part};
 use skiff_protocol::volume::MEMBER_PREFIX;
 use skiff_resources::{kinds::ingress, value::list};
 
@@ -149,6 +150,12 @@ pub(crate) fn refusal_for(user: &User, what: &Attributes<'_>, why: &str) -> Stat
 /// An unreadable object refers to nothing, so it gives a node no access.
 impl Graph for Storage {
     fn refers(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool {
+        // Every node of a kind cluster serves DNS by the Corefile.
+        if (resource, namespace, name) == ("configmaps", Part::Dns.namespace(), COREFILE_MAP)
+            && self.profile().kind_domain.is_some()
+        {
+            return true;
+        }
         if resource == "podcertificaterequests" {
             let request = self.peek("certificates.k8s.io", resource, namespace, name);
             return request.is_some_and(|request| request["spec"]["nodeName"] == node);

@@ -11,6 +11,7 @@ use skiff_resources::value::{list, text};
 
 use super::{Usage, is_unreachable, not_found, scrape::Report};
 use crate::{
+    admission::system_pod::part_of,
     request::{RequestInfo, query::Query},
     status::Status,
     storage::meta,
@@ -140,10 +141,14 @@ pub(super) async fn read(usage: &Usage, info: &RequestInfo, query: &Query) -> Re
         .collect();
     let summaries = usage.summaries.collect(nodes).await;
     let api_version = format!("{GROUP}/{}", info.version);
+    let is_kind = usage.storage.profile().kind_domain.is_some();
     // Each object is looked up only in the summary of its own node, so no node can report for another's pods.
     let mut items = objects.iter().filter_map(|object| {
         let summary = &summaries.get(text(object, node_field))?.latest;
-        let mut metrics = if is_pod {
+        let mut metrics = if is_pod && is_kind && part_of(meta::namespace(object), &object["spec"]).is_some()
+        {
+            system_pod_metrics(object, summary)?
+        } else if is_pod {
             pod_metrics(object, summary)?
         } else {
             node_metrics(object, summary)?
@@ -184,6 +189,15 @@ fn node_metrics(node: &Value, summary: &Summary) -> Option<Value> {
     let (period, usage) = summary.node.usage()?;
     let mut metrics = item("NodeMetrics", node, period);
     metrics["usage"] = usage;
+    Some(metrics)
+}
+
+/// A system pod has no process, so it uses nothing. `kubectl top` fails if no pod of a namespace has metrics.
+fn system_pod_metrics(pod: &Value, summary: &Summary) -> Option<Value> {
+    let (period, _) = summary.node.usage()?;
+    let idle = |container: &Value| json!({"name": container["name"], "usage": {"cpu": "0", "memory": "0"}});
+    let mut metrics = item("PodMetrics", pod, period);
+    metrics["containers"] = list(pod, "spec.containers").iter().map(idle).collect();
     Some(metrics)
 }
 

@@ -30,6 +30,7 @@ pub fn start_controllers(cluster: &Cluster) -> DropGuard {
         has_gateway: false,
         load_balancer_pool: None,
         has_autoscaler: true,
+        system_pods: None,
     };
     let registry = cluster.server.registry();
     let stop = CancellationToken::new();

@@ -9,3 +9,4 @@ pub mod migration;
 pub mod namespace;
 pub mod node;
 pub mod podgc;
+pub mod systempod;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
-    api::core::v1::{Container, ContainerPort, ContainerStatus, Pod, PodCondition, PodSpec},
+    api::core::v1::{Container, ContainerPort, ContainerStatus, Pod, PodCondition, PodSpec, PodStatus},
     apimachinery::pkg::apis::meta::v1::Time,
 };
 
@@ -79,6 +79,23 @@ pub fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
         .iter()
         .flatten()
         .find(|c| c.type_ == type_)
+}
+
+/// Sets a condition, which is true unless there is a reason against it.
+pub fn set_condition(status: &mut PodStatus, name: &str, reason_against: Option<&str>, now: &Time) {
+    let new = PodCondition {
+        type_: name.into(),
+        status: if reason_against.is_some() { "False" } else { "True" }.into(),
+        reason: reason_against.map(str::to_owned),
+        last_transition_time: Some(now.clone()),
+        ..Default::default()
+    };
+    let conditions = status.conditions.get_or_insert_default();
+    match conditions.iter_mut().find(|condition| condition.type_ == name) {
+        Some(old) if old.status == new.status => old.reason = new.reason,
+        Some(old) => *old = new,
+        None => conditions.push(new),
+    }
 }
 
 /// Sets the condition `DisruptionTarget`, which says why a pod is about to be deleted.

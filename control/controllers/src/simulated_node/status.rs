@@ -4,13 +4,16 @@
 use k8s_openapi::{
     api::core::v1::{
         Container, ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStatus, HostIP,
-        Pod, PodCondition, PodIP, PodStatus,
+        Pod, PodIP,
     },
     apimachinery::pkg::apis::meta::v1::Time,
 };
 
 use super::ADDRESS;
-use crate::machinery::{Object, pods};
+use crate::machinery::{
+    Object,
+    pods::{self, set_condition},
+};
 
 const GATES_CLOSED: &str = "ReadinessGatesNotReady";
 
@@ -104,23 +107,6 @@ fn container_status(container: &Container, exit_code: Option<i32>, now: &Time) -
         started: Some(exit_code.is_none()),
         state: Some(state),
         ..Default::default()
-    }
-}
-
-/// Sets a condition, which is true unless there is a reason against it.
-fn set_condition(status: &mut PodStatus, name: &str, reason_against: Option<&str>, now: &Time) {
-    let new = PodCondition {
-        type_: name.into(),
-        status: if reason_against.is_some() { "False" } else { "True" }.into(),
-        reason: reason_against.map(str::to_owned),
-        last_transition_time: Some(now.clone()),
-        ..Default::default()
-    };
-    let conditions = status.conditions.get_or_insert_default();
-    match conditions.iter_mut().find(|condition| condition.type_ == name) {
-        Some(old) if old.status == new.status => old.reason = new.reason,
-        Some(old) => *old = new,
-        None => conditions.push(new),
     }
 }
 

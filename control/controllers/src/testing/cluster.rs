@@ -71,6 +71,7 @@ impl Cluster {
             has_gateway: self.has_gateway,
             load_balancer_pool: self.pool.clone(),
             has_autoscaler: self.has_autoscaler,
+            system_pods: None,
             metrics: crate::Metrics::default(),
         };
         let stop = CancellationToken::new();

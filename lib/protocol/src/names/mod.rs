@@ -17,6 +17,7 @@ pub mod pki;
 pub mod pod_ranges;
 pub mod service;
 pub mod service_cidr;
+pub mod system_pod;
 pub mod topology;
 
 #[cfg(test)]

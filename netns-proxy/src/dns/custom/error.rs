@@ -34,6 +34,8 @@ pub enum Fault {
     Loop(std::net::SocketAddr),
     #[error("names in the cluster domain are never forwarded")]
     ClusterDomain,
+    #[error("without `forward`, other names still go to the node's name servers")]
+    NoForward,
 }
 
 pub(super) fn expected(what: &'static str, found: &str) -> Fault {

@@ -16,7 +16,7 @@ use hickory_proto::rr::{Name, Record, RecordType};
 
 pub use self::{
     error::{Error, Fault},
-    parse::{Cluster, parse},
+    parse::{Cluster, parse, parse_corefile},
 };
 use super::{
     hosts::Hosts,
@@ -69,6 +69,17 @@ pub(super) struct Route {
 }
 
 impl Custom {
+    /// Adds the rules of `base`. They apply only to the names that this configuration leaves to them.
+    #[must_use]
+    pub fn over(mut self, base: Self) -> Self {
+        self.root.rewrites.extend(base.root.rewrites);
+        self.root.hosts.extend(base.root.hosts);
+        self.root.forwards.extend(base.root.forwards);
+        // Of two blocks for one zone, the last one counts.
+        self.zones.splice(..0, base.zones);
+        self
+    }
+
     /// Looks up a name. Returns `None` for a query that must fail.
     pub(super) fn route(&self, zone: &Zone, nodes: &Hosts, asked: &Name, kind: RecordType) -> Option<Route> {
         let matching = self.zones.iter().filter(|(zone, _)| zone.zone_of(asked));

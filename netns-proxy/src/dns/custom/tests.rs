@@ -9,15 +9,18 @@ fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
-fn load(files: &[(&str, &str)]) -> Result<(Custom, Vec<Error>), Error> {
-    let cluster = Cluster {
+fn cluster() -> Cluster {
+    Cluster {
         domain: "cluster.local".into(),
         dns: ip("10.96.0.10"),
         ranges: vec!["10.96.0.0/16".parse().unwrap()],
         sources: vec![ip("10.42.0.1")],
-    };
+    }
+}
+
+fn load(files: &[(&str, &str)]) -> Result<(Custom, Vec<Error>), Error> {
     let files = files.iter().map(|&(key, text)| (key.to_owned(), text.to_owned()));
-    parse(&files.collect(), &cluster)
+    parse(&files.collect(), &cluster())
 }
 
 /// Describes the outcome of a query in a cluster with one Service, and with nodes that try to take its names.
@@ -228,4 +231,33 @@ fn malformed_or_oversized_text_is_refused_with_its_place() {
         let error = load(&[("a.server", text)]).err().unwrap().to_string();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+#[test]
+fn a_corefile_applies_below_the_custom_keys_and_names_what_it_cannot_do() {
+    let corefile =
+        |text: &str| parse_corefile(&[("Corefile".into(), text.into())].into(), &cluster()).unwrap();
+    let (base, ignored) = corefile(
+        ".:53 {\nhealth {\nlameduck 5s\n}\nready\nprometheus :9153\nkubernetes cluster.local in-addr.arpa\n\
+         import custom/*.override\nhosts {\n192.0.2.1 a.test b.test\n}\nforward . 192.0.2.53\n}\n\
+         corp.test:53 {\nforward . 192.0.2.54\n}\nlab.test {\nforward . 192.0.2.55\n}\nimport custom/*.server",
+    );
+    assert!(ignored.is_empty(), "{ignored:?}");
+    let keys = [
+        ("a.override", "hosts {\n192.0.2.2 b.test\n}"),
+        ("a.server", "lab.test {\nforward . 192.0.2.56\n}"),
+    ];
+    let both = load(&keys).unwrap().0.over(base);
+    for (name, answer) in [
+        ("a.test", "192.0.2.1"),
+        ("b.test", "192.0.2.2"),
+        ("c.test", "192.0.2.53:53"),
+        ("x.corp.test", "192.0.2.54:53"),
+        ("x.lab.test", "192.0.2.56:53"),
+        (WEB, "10.96.0.7"),
+    ] {
+        assert_eq!(ask(&both, name), answer, "{name}");
+    }
+    let (_, ignored) = corefile(".:53 {\nkubernetes cluster.local internal\ntemplate IN A test\n}");
+    assert_eq!(Vec::from_iter(ignored.iter().map(|error| error.line)), [2, 3, 1]);
 }

@@ -4,6 +4,7 @@ mod counted;
 mod dial;
 mod listeners;
 mod session;
+mod system;
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -19,7 +20,7 @@ use skiff_pod_network::CarryUntil;
 use skiff_pod_spec::pod;
 use skiff_runtime::supervisor::Exec;
 use skiff_streaming::{
-    Destination, Duplex, ExecRequest, LogFiles, Node, NodeError, Session, monitoring::UsageFormat,
+    Destination, Duplex, ExecRequest, LogFiles, LogFormat, Node, NodeError, Session, monitoring::UsageFormat,
 };
 use skiff_support::chain;
 use skiff_tasks::offload::on_path;
@@ -27,6 +28,7 @@ use skiff_traffic::Traffic;
 use skiff_volume::Volumes;
 use tokio_util::sync::CancellationToken;
 
+pub use self::system::SystemLogs;
 use self::{
     counted::{PER_SESSION, WithPermit, admit},
     session::Control,
@@ -41,6 +43,7 @@ pub(crate) struct Streams {
     volumes: Volumes,
     usage: stats::Collector,
     configz: String,
+    system_logs: Option<SystemLogs>,
 }
 
 impl Streams {
@@ -59,10 +62,14 @@ impl Streams {
             traffic,
             volumes,
             configz: configz::render(config, kubelet_port),
+            system_logs: config.system_logs.clone(),
         }
     }
 
     fn pod(&self, ns: &str, pod: &str) -> Result<Arc<PodState>, NodeError> {
+        if let Some(system) = self.pods.find_system(ns, pod) {
+            return Err(system::refusal(pod, &system));
+        }
         self.pods
             .find(ns, pod)
             .ok_or_else(|| failed(404, format!("pod \"{pod}\" not found in namespace \"{ns}\"")))
@@ -124,6 +131,9 @@ impl Node for Streams {
         container: &str,
         previous: bool,
     ) -> Result<LogFiles, NodeError> {
+        if let (Some(logs), Some(system)) = (&self.system_logs, self.pods.find_system(ns, pod)) {
+            return logs.of(system, previous);
+        }
         let shared = self.pod(ns, pod)?;
         let instance = find(&shared, pod, container)?;
         let object = shared.pod();
@@ -162,6 +172,7 @@ impl Node for Streams {
             return Ok(LogFiles {
                 path: old,
                 stopped: None,
+                format: LogFormat::Container,
             });
         }
         let running = instance.state.started_at().is_some();
@@ -178,6 +189,7 @@ impl Node for Streams {
         Ok(LogFiles {
             path: file,
             stopped: running.then(|| shared.stopped(container.to_owned(), instance.attempt).boxed()),
+            format: LogFormat::Container,
         })
     }
 
@@ -188,6 +200,10 @@ impl Node for Streams {
         container: &str,
         request: ExecRequest,
     ) -> Result<Session, NodeError> {
+        // kubectl shows the reason of a failed session, but not always that of a refused upgrade.
+        if let Some(system) = self.pods.find_system(ns, pod) {
+            return Ok(session::refused(system::refusal(pod, &system)));
+        }
         let gone = || format!("container not found (\"{container}\")");
         let (shared, handle, attempt) = self.running(ns, pod, container, gone)?;
         let id = model::instance_id(container, attempt);
@@ -228,6 +244,9 @@ impl Node for Streams {
         container: &str,
         request: ExecRequest,
     ) -> Result<Session, NodeError> {
+        if let Some(system) = self.pods.find_system(ns, pod) {
+            return Ok(session::refused(system::refusal(pod, &system)));
+        }
         let gone = || format!("container {container} not found in pod {pod}_{ns}");
         let (shared, handle, attempt) = self.running(ns, pod, container, gone)?;
         let id = model::instance_id(container, attempt);

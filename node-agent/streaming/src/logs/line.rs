@@ -35,6 +35,21 @@ impl<'a> Line<'a> {
         })
     }
 
+    /// Takes a line of a server or an agent. Its first word is a time, unless the line is part of a panic.
+    pub fn of_process(bytes: &'a [u8]) -> Self {
+        let first = bytes.split(|b| *b == b' ').next().unwrap_or_default();
+        let first = std::str::from_utf8(first).unwrap_or_default();
+        Self {
+            timestamp: if first.parse::<Timestamp>().is_ok() {
+                first
+            } else {
+                ""
+            },
+            stream: "stderr",
+            text: bytes,
+        }
+    }
+
     /// When it was written.
     pub fn time(&self) -> Option<Timestamp> {
         self.timestamp.parse().ok()

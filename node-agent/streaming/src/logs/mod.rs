@@ -25,7 +25,7 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::{
-    LogFiles, Node, NodeError,
+    LineFilter, LogFiles, LogFormat, Node, NodeError,
     query::Query,
     response::{Body, bad_request, typed},
 };
@@ -192,7 +192,11 @@ impl Reader {
     /// Opens the files at the first line to send. This precedes the response, so that a failure can be its
     /// status.
     async fn open(log: LogFiles, options: &Options) -> io::Result<Self> {
-        let LogFiles { path, stopped } = log;
+        let LogFiles {
+            path,
+            stopped,
+            format,
+        } = log;
         // The watch starts before the first read, so that one of the two sees a write in between.
         let following = match stopped.filter(|_| options.follow) {
             Some(stopped) => {
@@ -202,10 +206,16 @@ impl Reader {
             }
             None => None,
         };
-        let mut files = Files::default();
+        let mut files = Files {
+            open: VecDeque::new(),
+            format,
+        };
         files.open_newer(&path).await?;
         if let Some(lines) = options.tail {
-            files.keep_last(lines).await?;
+            match files.format.clone() {
+                LogFormat::Container => files.keep_last(lines).await?,
+                LogFormat::Process(is_wanted) => files.keep_last_wanted(lines, &is_wanted).await?,
+            }
         }
         Ok(Self {
             path,
@@ -252,14 +262,16 @@ impl Reader {
 /// The files of a log that are not read to their end, the oldest first: a rotation keeps the lines of one
 /// container in several. They are open, so that none is lost to a rotation while a slow client reads those
 /// before it.
-#[derive(Default)]
-struct Files(VecDeque<BufReader<File>>);
+struct Files {
+    open: VecDeque<BufReader<File>>,
+    format: LogFormat,
+}
 
 impl Files {
     /// Opens the files that are newer than the last open one.
     async fn open_newer(&mut self, path: &Path) -> io::Result<()> {
         let mut last = None;
-        if let Some(file) = self.0.back() {
+        if let Some(file) = self.open.back() {
             last = Some(identity(file).await?);
         }
         let mut seen = Vec::new();
@@ -288,18 +300,23 @@ impl Files {
                 younger.push_front(file);
             }
         }
-        self.0.append(&mut younger);
+        self.open.append(&mut younger);
         Ok(())
     }
 
     /// Copies all lines; the last file stays, since it may grow.
     async fn copy(&mut self, options: &Options, output: &mut Output) -> io::Result<()> {
-        while let Some(file) = self.0.front_mut() {
-            copy_lines(file, options, output).await?;
-            if self.0.len() == 1 {
+        while let Some(file) = self.open.front_mut() {
+            if matches!(self.format, LogFormat::Process(_))
+                && file.get_ref().metadata().await?.len() < file.stream_position().await?
+            {
+                file.rewind().await?;
+            }
+            copy_lines(file, &self.format, options, output).await?;
+            if self.open.len() == 1 {
                 break;
             }
-            self.0.pop_front();
+            self.open.pop_front();
         }
         output.flush().await
     }
@@ -307,16 +324,45 @@ impl Files {
     /// Skips all but the last `lines` lines, found by reading backwards.
     async fn keep_last(&mut self, lines: usize) -> io::Result<()> {
         let mut left = lines;
-        let mut number = self.0.len();
+        let mut number = self.open.len();
         while number > 0 {
             number -= 1;
-            let offset = begin_of_last(&mut self.0[number], &mut left).await?;
-            self.0[number].seek(SeekFrom::Start(offset)).await?;
+            let offset = begin_of_last(&mut self.open[number], &mut left).await?;
+            self.open[number].seek(SeekFrom::Start(offset)).await?;
             if left == 0 {
                 break;
             }
         }
-        self.0.drain(..number);
+        self.open.drain(..number);
+        Ok(())
+    }
+
+    /// Skips all but the last `lines` of the wanted lines. It reads the whole log, which rotation keeps small.
+    async fn keep_last_wanted(&mut self, lines: usize, is_wanted: &LineFilter) -> io::Result<()> {
+        // Each start is the number of a file and an offset in it.
+        let mut starts = VecDeque::new();
+        let mut end = None;
+        let mut line = Vec::new();
+        for (number, file) in self.open.iter_mut().enumerate() {
+            let mut offset = 0;
+            line.clear();
+            while file.read_until(b'\n', &mut line).await? > 0 && line.ends_with(b"\n") {
+                if is_wanted(&line) {
+                    starts.push_back((number, offset));
+                }
+                if starts.len() > lines {
+                    starts.pop_front();
+                }
+                offset += line.len() as u64;
+                line.clear();
+            }
+            file.rewind().await?;
+            end = Some((number, offset));
+        }
+        if let Some((number, offset)) = starts.pop_front().or(end) {
+            self.open[number].seek(SeekFrom::Start(offset)).await?;
+            self.open.drain(..number);
+        }
         Ok(())
     }
 }
@@ -337,7 +383,12 @@ async fn identity(file: &BufReader<File>) -> io::Result<(u64, u64)> {
 }
 
 /// Copies whole lines up to the end of the file; a line that is still being written stays for the next time.
-async fn copy_lines(reader: &mut BufReader<File>, options: &Options, output: &mut Output) -> io::Result<()> {
+async fn copy_lines(
+    reader: &mut BufReader<File>,
+    format: &LogFormat,
+    options: &Options,
+    output: &mut Output,
+) -> io::Result<()> {
     let mut bytes = Vec::new();
     loop {
         bytes.clear();
@@ -350,8 +401,13 @@ async fn copy_lines(reader: &mut BufReader<File>, options: &Options, output: &mu
             reader.seek(SeekFrom::Current(-back)).await?;
             return Ok(());
         }
+        let line = match format {
+            LogFormat::Container => Line::parse(&bytes),
+            LogFormat::Process(is_wanted) if is_wanted(&bytes) => Some(Line::of_process(&bytes)),
+            LogFormat::Process(_) => continue,
+        };
         output.lines_left -= 1;
-        let Some(line) = Line::parse(&bytes) else { continue };
+        let Some(line) = line else { continue };
         if options.stream.is_some_and(|wanted| wanted != line.stream) {
             continue;
         }

@@ -20,7 +20,36 @@ fn options(query: &str) -> Options {
 
 async fn open(path: &Path, options: &Options, stopped: Option<BoxFuture<'static, ()>>) -> io::Result<Reader> {
     let path = path.to_owned();
-    Reader::open(LogFiles { path, stopped }, options).await
+    let format = LogFormat::Container;
+    Reader::open(
+        LogFiles {
+            path,
+            stopped,
+            format,
+        },
+        options,
+    )
+    .await
+}
+
+#[tokio::test]
+async fn the_tail_of_a_process_counts_only_wanted_lines_and_is_followed_through_a_truncation() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("server.log");
+    std::fs::write(rotated(&path, 1), "mine 1\nmine 2\nother\n").unwrap();
+    std::fs::write(&path, "mine 3\nother\nother\n").unwrap();
+    let options = options("tailLines=2&follow=true");
+    let log = LogFiles {
+        path: path.clone(),
+        stopped: Some(std::future::pending().boxed()),
+        format: LogFormat::Process(Arc::new(|line| line.starts_with(b"mine"))),
+    };
+    let reader = Reader::open(log, &options).await.unwrap();
+    let (sender, mut receiver) = mpsc::channel(16);
+    tokio::spawn(async move { reader.send(&options, Output::new(sender, &options)).await });
+    assert_eq!(receiver.recv().await.unwrap().unwrap(), "mine 2\nmine 3\n");
+    std::fs::write(&path, "mine 4\n").unwrap();
+    assert_eq!(receiver.recv().await.unwrap().unwrap(), "mine 4\n");
 }
 
 async fn copy(
@@ -80,7 +109,10 @@ async fn a_tail_does_not_grow_with_its_log() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("0.log");
     std::fs::write(&path, log(0..2)).unwrap();
-    let mut files = Files::default();
+    let mut files = Files {
+        open: VecDeque::new(),
+        format: LogFormat::Container,
+    };
     files.open_newer(&path).await.unwrap();
     files.keep_last(1).await.unwrap();
     std::fs::write(&path, log(0..3)).unwrap();

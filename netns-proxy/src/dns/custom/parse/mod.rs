@@ -1,5 +1,7 @@
 //! Builds a [`Custom`] from the keys of a ConfigMap. Source: the `setup.go` of CoreDNS' plugins.
 
+mod corefile;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
@@ -9,6 +11,7 @@ use std::{
 use hickory_proto::rr::Name;
 use ipnet::IpNet;
 
+pub use self::corefile::parse_corefile;
 use super::{
     Block, Custom, Forward, Scope,
     error::{Error, Fault, expected},
@@ -46,6 +49,14 @@ pub struct Cluster {
 /// # Errors
 /// The first malformed line or exceeded limit.
 pub fn parse(files: &BTreeMap<String, String>, cluster: &Cluster) -> Result<(Custom, Vec<Error>), Error> {
+    run(files, cluster, Parser::all)
+}
+
+fn run<'a>(
+    files: &'a BTreeMap<String, String>,
+    cluster: &'a Cluster,
+    read: fn(&mut Parser<'a>) -> Result<Custom, Fault>,
+) -> Result<(Custom, Vec<Error>), Error> {
     let mut parser = Parser {
         files,
         cluster,
@@ -56,7 +67,7 @@ pub fn parse(files: &BTreeMap<String, String>, cluster: &Cluster) -> Result<(Cus
         used: BTreeSet::new(),
         ignored: Vec::new(),
     };
-    match parser.all() {
+    match read(&mut parser) {
         Ok(custom) => Ok((custom, parser.ignored)),
         Err(fault) => Err(parser.locate(fault)),
     }
