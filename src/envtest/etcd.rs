@@ -29,7 +29,11 @@ struct Args {
 /// Serves until `stop` resolves.
 pub fn run(args: Vec<OsString>, stop: impl Future<Output = ()>) -> Result<()> {
     // Every flag is harmless, because there is no data to protect.
-    let url = flags::parse::<Args>(args, "*")?.listen_client_urls;
+    let (args, others) = flags::parse::<Args>(args);
+    for (flag, _) in others {
+        flags::ignore(&format!("--{flag}"));
+    }
+    let url = args.listen_client_urls;
     let address = url.strip_prefix("http://").filter(|rest| !rest.contains(','));
     let address = address.context("--listen-client-urls must be one http URL")?;
     executor::local_runtime()?.block_on(async {

@@ -1,19 +1,18 @@
-//! Sorts the flags of a program that skiff stands in for into those that it honours, ignores and refuses.
+//! Separates the flags that a stand-in defines from the other flags of the program that it stands in for.
 
 use std::ffi::OsString;
 
-use anyhow::{Result, bail};
 use clap::Parser;
 
-use crate::settings::values::is_listed;
+use super::judge::Flag;
 
-/// Parses the flags that `T` defines, and exits as clap does on a usage error. Of the other flags, those in
-/// the list `harmless` are named on standard error. The rest are refused, so a flag of a later Kubernetes
-/// fails closed.
-pub fn parse<T: Parser>(args: Vec<OsString>, harmless: &str) -> Result<T> {
+/// Parses the flags that `T` defines, and exits as clap does on a usage error. Returns the other flags too.
+/// One without a value has `true`.
+pub fn parse<T: Parser>(args: Vec<OsString>) -> (T, Vec<Flag>) {
     let mut command = T::command();
     command.build();
     let mut honoured = vec![OsString::from(command.get_name())];
+    let mut others = Vec::new();
     // envtest's older templates leave empty arguments.
     let mut words = args.into_iter().filter(|word| !word.is_empty()).peekable();
     while let Some(word) = words.next() {
@@ -23,18 +22,15 @@ pub fn parse<T: Parser>(args: Vec<OsString>, harmless: &str) -> Result<T> {
         let is_value = name == flag || name.is_empty();
         if is_value || flag == "-h" || command.get_arguments().any(|arg| arg.get_long() == Some(name)) {
             honoured.push(word);
-        } else if is_listed(harmless, name) {
-            ignore(flag);
-            if flag == text {
-                words.next_if(|value| !value.as_encoded_bytes().starts_with(b"-"));
-            }
+        } else if let Some((_, value)) = text.split_once('=') {
+            others.push((name.to_owned(), value.to_owned()));
         } else {
-            bail!(
-                "{flag} is not supported, and ignoring it might weaken access control; --help lists the supported flags"
-            );
+            let value = words.next_if(|value| !value.as_encoded_bytes().starts_with(b"-"));
+            let value = value.unwrap_or("true".into());
+            others.push((name.to_owned(), value.to_string_lossy().into_owned()));
         }
     }
-    Ok(T::parse_from(honoured))
+    (T::parse_from(honoured), others)
 }
 
 /// Tells the user that a setting has no effect.
@@ -53,21 +49,22 @@ mod tests {
     }
 
     #[test]
-    fn an_ignored_flag_in_any_form_takes_only_its_own_value() {
-        let parse = |line: String| parse::<Known>(line.split(' ').map(Into::into).collect(), "v log-*");
-        for ignored in [
-            "",
-            "-v=4",
-            "-v 4",
-            "--log-a",
-            "--log-a=",
-            "--log-a=b=c",
-            "--log-a b=c",
-            "--log-a --v 1",
+    fn another_flag_in_any_form_takes_only_its_own_value() {
+        for (other, expected) in [
+            ("", ""),
+            ("-v=4", "v:4 "),
+            ("-v 4", "v:4 "),
+            ("--log-a", "log-a:true "),
+            ("--log-a=", "log-a: "),
+            ("--log-a=b=c", "log-a:b=c "),
+            ("--log-a b=c", "log-a:b=c "),
+            ("--log-a --v 1", "log-a:true v:1 "),
         ] {
-            let known = parse(format!("{ignored} --kept=a {ignored} --kept - {ignored}"));
-            assert_eq!(known.unwrap().kept, ["a", "-"], "{ignored}");
-            assert!(parse(format!("{ignored} --strict")).is_err(), "{ignored}");
+            let line = format!("{other} --kept=a {other} --kept - {other}");
+            let (known, others) = parse::<Known>(line.split(' ').map(Into::into).collect());
+            assert_eq!(known.kept, ["a", "-"], "{other}");
+            let others = Vec::from_iter(others.iter().map(|(name, value)| format!("{name}:{value} ")));
+            assert_eq!(others.concat(), expected.repeat(3));
         }
     }
 }

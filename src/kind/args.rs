@@ -3,7 +3,8 @@
 use std::{ffi::OsString, path::PathBuf, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
-use clap::{Args, Parser, Subcommand};
+use clap::{ArgAction, Args, CommandFactory as _, Parser, Subcommand};
+use skiff_support::boolean;
 
 use crate::{kubeconfig, paths::Paths, settings::values};
 
@@ -12,16 +13,60 @@ pub const DEFAULT_NAME: &str = "kind";
 
 /// skiff, standing in for kind: local Kubernetes clusters without Docker.
 #[derive(Parser)]
-#[command(name = "kind", version = super::version(), args_override_self = true)]
+#[command(name = "kind", version = format!("version {}", super::KIND_VERSION), args_override_self = true)]
 pub struct Cli {
     /// Accepted, and without effect
     #[arg(long, short, global = true, value_name = "LEVEL")]
     verbosity: Option<i32>,
     /// Print nothing on standard error
-    #[arg(long, short, global = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, short, global = true, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = switch)]
     pub quiet: Option<bool>,
     #[command(subcommand)]
     pub command: Option<Command>,
+}
+
+impl Cli {
+    /// Parses a command line in which, as with cobra, flags may also precede the words of the command.
+    pub fn from_words(words: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Self, clap::Error> {
+        let mut root = Self::command();
+        root.build();
+        let mut command = &root;
+        let mut words = words.into_iter().map(Into::<OsString>::into);
+        let mut path = Vec::from_iter(words.next());
+        let mut others = Vec::new();
+        while let Some(word) = words.next() {
+            let text = word.to_string_lossy().into_owned();
+            if let Some(below) = command.find_subcommand(&text) {
+                command = below;
+                path.push(word);
+                continue;
+            }
+            others.push(word);
+            if text == "--" || !text.starts_with('-') {
+                break;
+            }
+            if awaits_value(&root, &text) {
+                others.extend(words.next());
+            }
+        }
+        Self::try_parse_from(path.into_iter().chain(others).chain(words))
+    }
+}
+
+/// Returns whether a word ends with a flag whose value is the next word, in `command` or one below it.
+fn awaits_value(command: &clap::Command, word: &str) -> bool {
+    let mut with_values = command
+        .get_arguments()
+        .filter(|arg| arg.get_action().takes_values() && !arg.is_require_equals_set());
+    let is_own = match word.strip_prefix("--") {
+        Some(name) => with_values.any(|arg| arg.get_long() == Some(name)),
+        // In a group of short flags, the first that takes a value has the rest of the word.
+        None => {
+            let shorts = Vec::from_iter(with_values.filter_map(clap::Arg::get_short));
+            word.find(shorts.as_slice()) == Some(word.len() - 1)
+        }
+    };
+    is_own || command.get_subcommands().any(|below| awaits_value(below, word))
 }
 
 #[derive(Subcommand)]
@@ -41,10 +86,28 @@ pub enum Command {
     /// Import images into a cluster
     #[command(subcommand)]
     Load(Load),
+    /// Accept a node image of a released Kubernetes
+    #[command(subcommand)]
+    Build(Build),
     /// Print the versions of the command line and of skiff
     Version,
     #[command(external_subcommand)]
     Other(Vec<OsString>),
+}
+
+#[derive(Subcommand)]
+pub enum Build {
+    /// Check that the image's tag chooses this release; skiff needs nothing else of a node image
+    NodeImage {
+        /// Release of Kubernetes, such as v1.34.0
+        release: String,
+        /// Name of the image
+        #[arg(long, default_value = "kindest/node:latest")]
+        image: String,
+        /// Kind of the source
+        #[arg(long = "type", value_parser = ["release"])]
+        source_type: Option<String>,
+    },
 }
 
 #[derive(Subcommand)]
@@ -60,11 +123,11 @@ pub struct CreateArgs {
     /// Configuration file of kind; -: standard input
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true)]
     pub config: String,
-    /// Node image; only warned about, because skiff runs none
+    /// Node image, whose tag chooses the version of Kubernetes
     #[arg(long, default_value = "", hide_default_value = true)]
     pub image: String,
     /// Keep the cluster if its creation fails
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = switch)]
     pub retain: Option<bool>,
     /// Time to wait for the nodes, if that is more than a minute
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
@@ -87,7 +150,8 @@ pub enum Delete {
         /// Names of the clusters
         names: Vec<String>,
         /// Delete all clusters that `kind get clusters` lists
-        #[arg(long, short = 'A')]
+        #[arg(long, short = 'A', action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
+        #[arg(default_value = "false", default_missing_value = "true", value_parser = switch)]
         all: bool,
         #[command(flatten)]
         kubeconfig: Kubeconfig,
@@ -103,7 +167,8 @@ pub enum Get {
         #[command(flatten)]
         name: Name,
         /// List those of all clusters
-        #[arg(long, short = 'A')]
+        #[arg(long, short = 'A', action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
+        #[arg(default_value = "false", default_missing_value = "true", value_parser = switch)]
         all_clusters: bool,
     },
     /// Print the kubeconfig of a cluster
@@ -132,8 +197,8 @@ pub enum Export {
 pub struct ContextArgs {
     #[command(flatten)]
     pub name: Name,
-    /// Refused, because the cluster is in no network of Docker
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    /// Name the server by the address at which pods and other clusters reach it
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = switch)]
     pub internal: Option<bool>,
 }
 
@@ -208,6 +273,10 @@ impl Kubeconfig {
         );
         Ok(file.clone())
     }
+}
+
+fn switch(text: &str) -> Result<bool, &'static str> {
+    boolean::parse(text).ok_or("expected true or false")
 }
 
 /// Parses a duration. Go also takes a zero without a unit.

@@ -21,6 +21,7 @@ pub const IN_DATA: &[&str] = &[
     "forwarder",
     names::KIND,
     names::KIND_CREATING,
+    names::KIND_REGISTRIES,
     "kubeconfig",
     names::LAYOUT,
     "logs",

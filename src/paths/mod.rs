@@ -356,6 +356,20 @@ pub fn find_programs(name: &str) -> Vec<PathBuf> {
     candidates.filter(|program| program.is_file()).collect()
 }
 
+/// Returns the first executable in `PATH` with this name that is not a link of `skiff kind link`.
+pub fn find_real_program(name: &str) -> Option<PathBuf> {
+    let is_executable = |program: &Path| nix::unistd::access(program, nix::unistd::AccessFlags::X_OK).is_ok();
+    let mut programs = find_programs(name).into_iter();
+    programs.find(|program| is_executable(program) && !is_skiff(program))
+}
+
+/// Whether a program is this one, or a link to another release of it.
+pub fn is_skiff(program: &Path) -> bool {
+    let target = real(program);
+    let name = target.file_name().unwrap_or_default();
+    is_same(program, "/proc/self/exe".as_ref()) || name.as_encoded_bytes().starts_with(b"skiff")
+}
+
 /// Returns an XDG base directory: the variable's value, or `default` in the home directory.
 pub fn xdg_dir(variable: &str, default: &str) -> Option<PathBuf> {
     let named = |variable| {
@@ -392,7 +406,7 @@ fn locator() -> RunDirLocator {
 }
 
 /// Resolves the links in as much of a path as exists.
-fn real(path: &Path) -> PathBuf {
+pub fn real(path: &Path) -> PathBuf {
     match (path.canonicalize(), path.parent(), path.file_name()) {
         (Ok(real), ..) => real,
         (_, Some(parent), Some(name)) => real(parent).join(name),

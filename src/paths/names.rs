@@ -11,6 +11,8 @@ pub const LAYOUT: &str = "local-nodes.json";
 pub const KIND: &str = "kind-name";
 /// The arguments of a `kind create` that has not finished.
 pub const KIND_CREATING: &str = "kind-creating";
+/// The logins and certificates of registries that the patches of a `kind create` have named.
+pub const KIND_REGISTRIES: &str = "kind-registries.json";
 /// The running nodes of a cluster with a layout, in the run directory.
 pub const TOPOLOGY: &str = "topology.json";
 /// The node of a `skiff node add` that has not finished, in the run directory.

@@ -32,7 +32,7 @@ mod text;
 pub mod values;
 pub mod virtual_ip;
 
-use std::ffi::OsString;
+use std::{collections::BTreeMap, ffi::OsString};
 
 use clap::{Args, FromArgMatches as _};
 
@@ -133,6 +133,17 @@ impl Settings {
         layer.retain(|name, entry| Key::named(name).is_some_and(|key| !key.opens(entry)));
         layer.extend(exposure::closed_by_default());
         Self::from_arguments(arguments(&layer, |key| key.part != Part::Joining))
+    }
+
+    /// Returns these settings with other values for some, which have the names of their flags.
+    pub fn with(&self, values: &BTreeMap<String, String>) -> anyhow::Result<Self> {
+        let mut layer = self.layer();
+        for (name, value) in values {
+            anyhow::ensure!(layer.contains_key(name), "--{name} is no setting");
+            layer.insert(name.clone(), Entry::new([value.clone()], Source::Flag));
+        }
+        Self::from_arguments(arguments(&layer, |key| key.part != Part::Joining))
+            .map_err(|error| anyhow::anyhow!("{}", merge::reason(&error)))
     }
 
     /// Returns the command line of a monitor that runs a server and an agent with these settings.

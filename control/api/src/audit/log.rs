@@ -1,9 +1,8 @@
 //! The log file: written by one thread, rotated by size, old ones removed by number and age.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     io::{self, Write},
-    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
     sync::{
         atomic::{AtomicU64, Ordering},
@@ -12,6 +11,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat, openat2};
 use serde_json::Value;
 use skiff_store::Store;
 use skiff_tasks::Tasks;
@@ -121,7 +121,7 @@ impl Destination {
             Some(own) if confirmation::is_pending(store) => (own, Some((store.clone(), config.path.clone()))),
             _ => (&config.path, None),
         };
-        let file = RotatingFile::open(path, config.rotation)?;
+        let file = RotatingFile::open(path, config.rotation, config.follows_links)?;
         Ok(Self { file, pending })
     }
 }
@@ -131,7 +131,7 @@ impl Write for Destination {
         if let Some((store, path)) = &self.pending
             && !confirmation::is_pending(store)
         {
-            match RotatingFile::open(path, self.file.rotation) {
+            match RotatingFile::open(path, self.file.rotation, self.file.follows_links) {
                 Ok(file) => self.file = file,
                 Err(error) => {
                     let used = &self.file.path;
@@ -152,17 +152,19 @@ impl Write for Destination {
 struct RotatingFile {
     path: PathBuf,
     rotation: Rotation,
+    follows_links: bool,
     file: File,
     size: u64,
 }
 
 impl RotatingFile {
-    fn open(path: &Path, rotation: Rotation) -> io::Result<Self> {
-        let file = append(path)?;
+    fn open(path: &Path, rotation: Rotation, follows_links: bool) -> io::Result<Self> {
+        let file = append(path, follows_links)?;
         let size = file.metadata()?.len();
         Ok(Self {
             path: path.to_owned(),
             rotation,
+            follows_links,
             file,
             size,
         })
@@ -183,7 +185,7 @@ impl RotatingFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
         }
-        self.file = append(&self.path)?;
+        self.file = append(&self.path, self.follows_links)?;
         self.size = 0;
         self.clean(now)
     }
@@ -268,12 +270,15 @@ fn is_stamp(text: &str) -> bool {
     jiff::civil::DateTime::strptime(STAMP, text).is_ok_and(|time| time.strftime(STAMP).to_string() == text)
 }
 
-fn append(path: &Path) -> io::Result<File> {
-    OpenOptions::new()
-        .create(true)
-        .append(true)
-        .mode(0o600)
-        .open(path)
+fn append(path: &Path, follows_links: bool) -> io::Result<File> {
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::APPEND | OFlags::CLOEXEC;
+    let mode = Mode::RUSR | Mode::WUSR;
+    let file = if follows_links {
+        openat(CWD, path, flags, mode)?
+    } else {
+        openat2(CWD, path, flags, mode, ResolveFlags::NO_SYMLINKS)?
+    };
+    Ok(file.into())
 }
 
 #[cfg(test)]
@@ -288,6 +293,7 @@ mod tests {
             policy: PathBuf::new(),
             path: shared.clone(),
             unconfirmed_path: Some(own.clone()),
+            follows_links: true,
             rotation: Rotation {
                 max_size: 1,
                 max_backups: 0,
@@ -333,7 +339,7 @@ mod tests {
             max_backups: 0,
             max_age: 0,
         };
-        let mut log = RotatingFile::open(&path, rotation).unwrap();
+        let mut log = RotatingFile::open(&path, rotation, true).unwrap();
         log.write_all(b"first\n").unwrap();
         log.file.write_all(b"second\nthi").unwrap();
         log.truncate_partial_line(b"second\nthird\n").unwrap();
@@ -351,7 +357,7 @@ mod tests {
             max_backups: 2,
             max_age: 3,
         };
-        let mut log = RotatingFile::open(&path, rotation).unwrap();
+        let mut log = RotatingFile::open(&path, rotation, true).unwrap();
         let line = vec![b'x'; 600 << 10];
         for _ in 0..5 {
             log.write_all(&line).unwrap();
@@ -388,7 +394,7 @@ mod tests {
             max_backups: 1,
             max_age: 0,
         };
-        let log = RotatingFile::open(&dir.path().join("audit.log"), rotation).unwrap();
+        let log = RotatingFile::open(&dir.path().join("audit.log"), rotation, true).unwrap();
         let now = SystemTime::now();
         let files = [now + Duration::from_secs(3600), now].map(|time| log.rotated_path(time));
         for file in &files {

@@ -35,6 +35,8 @@ pub struct Config {
     pub path: PathBuf,
     /// The file that takes the place of [`Self::path`] while the cluster awaits its [`crate::confirmation`].
     pub unconfirmed_path: Option<PathBuf>,
+    /// Whether the path of the log may have symlinks. It must not where a pod could make one.
+    pub follows_links: bool,
     /// The rotation and retention of the log.
     pub rotation: Rotation,
 }

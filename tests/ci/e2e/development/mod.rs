@@ -5,10 +5,16 @@ mod exec;
 mod first_hour;
 mod images;
 mod kind;
+mod kind_docker;
+mod kind_addresses;
+mod kind_patches;
+mod kind_pulls;
+mod kind_system;
 pub mod laptop;
 mod manifests;
 mod named;
 mod nodes;
+mod version;
 mod with;
 
 use anyhow::Result;

@@ -27,6 +27,7 @@ impl Audited {
             policy: files.path().join("policy"),
             path: files.path().join("log"),
             unconfirmed_path: None,
+            follows_links: true,
             rotation: skiff_api::audit::Rotation {
                 max_size: 1,
                 max_backups: 0,

@@ -411,6 +411,7 @@ without-a-row:
   - skiff volume status
   - skiff why
   - kind
+  - kind build node-image
   - kind get clusters
   - kind get kubeconfig
   - kind get nodes

@@ -13,6 +13,7 @@ async fn audited() -> anyhow::Result<(Cluster, TempDir)> {
         policy: files.path().join("policy"),
         path: files.path().join("log"),
         unconfirmed_path: None,
+        follows_links: true,
         rotation: audit::Rotation {
             max_size: 1,
             max_backups: 0,
