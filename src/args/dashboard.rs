@@ -29,6 +29,9 @@ pub struct WhyArgs {
     /// Look in all namespaces
     #[arg(short = 'A', long, conflicts_with = "namespace")]
     pub all_namespaces: bool,
+    /// Print the state of a local cluster, as `skiff with` does after a failure; the GitHub action uses this
+    #[arg(long, hide = true, conflicts_with_all = ["object", "namespace", "context"])]
+    pub state: bool,
     /// Context of the kubeconfig [default: its current one]
     #[arg(long, value_name = "NAME")]
     pub context: Option<String>,

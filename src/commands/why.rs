@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, anyhow};
 
-use super::inspect::Access;
+use super::{inspect::Access, with::diagnostics};
 use crate::{
     args::WhyArgs,
     choice::Choice,
@@ -16,6 +16,10 @@ const EXIT_INCOMPLETE: i32 = 4;
 
 /// Prints the diagnosis, and returns the exit code.
 pub fn run(choice: &Choice, args: &WhyArgs) -> Result<i32> {
+    if args.state {
+        executor::runtime()?.block_on(diagnostics::print(&choice.paths));
+        return Ok(0);
+    }
     let diagnosis = executor::runtime()?.block_on(async {
         let access = Access::open(choice, args.context.as_deref()).await?;
         let config = &access.config;

@@ -19,8 +19,7 @@ const MAX_LINES: usize = 20;
 const MAX_DIAGNOSIS_LINES: usize = 200;
 const MAX_LOG_BYTES: i64 = 16 << 10;
 
-pub async fn print(paths: &Paths, code: i32) {
-    eprintln!("skiff: the command exited with {code}; the state of its cluster follows");
+pub async fn print(paths: &Paths) {
     let objects = async {
         let client = kubeconfig::client(paths).await?;
         print_events(&client).await?;

@@ -3,7 +3,7 @@
 //! A keeper process in a session of its own starts the cluster, and removes it when the keeper's standard
 //! input closes. The cluster is therefore also removed if `skiff with` and its process group are killed.
 
-mod diagnostics;
+pub(super) mod diagnostics;
 
 use std::{
     fs::{self, File},
@@ -115,7 +115,8 @@ async fn supervise(mut command: Command, signals: &mut Signals, paths: &Paths) -
     };
     let code = status.code().unwrap_or(128 + status.signal().unwrap_or(0));
     if ![0, 128 + Signal::INT.as_raw()].contains(&code) {
-        diagnostics::print(paths, code).await;
+        eprintln!("skiff: the command exited with {code}; the state of its cluster follows");
+        diagnostics::print(paths).await;
     }
     Ok(code)
 }
