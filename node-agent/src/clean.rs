@@ -92,6 +92,7 @@ pub fn clean(config: &Config, stopping: Stopping) -> anyhow::Result<()> {
     if let Some(error) = first.take_if(|_| may_be_running) {
         return Err(error);
     }
+    crate::machine::stop(&config.run_dir)?;
     if first.is_none() {
         // A pod may have left peers of the host's mounts here, whose unmounting must not propagate.
         enter::detach_mounts()?;

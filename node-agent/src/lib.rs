@@ -22,7 +22,9 @@ mod host;
 pub mod host_command;
 pub mod lan;
 mod log;
+pub mod machine;
 mod node;
+mod node_files;
 mod registry_check;
 mod restart;
 mod stats;
@@ -39,7 +41,7 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 pub use skiff_devices::{DeviceConfig, is_resource_name};
-pub use skiff_host_paths::Mount;
+pub use skiff_host_paths::{HostPaths, Machine, Mount};
 pub use skiff_netns_proxy::{Handover, Protocol, succession::sockets};
 pub use skiff_node_client::FORWARDER_PORTS;
 pub use skiff_pod::{is_namespaced, quiesce};
@@ -56,7 +58,10 @@ pub use self::{
     clean::{Stopping, clean},
     config::Config,
     displaced::{Displaced, DisplacedError},
-    endpoint::kubelet::{KubeletConfig, KubeletPort},
+    endpoint::{
+        kubelet::{KubeletConfig, KubeletPort},
+        stream::SystemLogs,
+    },
     enter::{
         ids::{check_subordinate_ids, free_subordinate_range, login},
         trial::{check_container, check_id_map, check_namespaces, check_network},
@@ -136,14 +141,25 @@ fn start(
     let spawner = skiff_runtime::spawner::Spawner::launch().context("launch the spawner")?;
     let user = enter::host_user();
     let mut machine = None;
+    let mut network = None;
     if let Some(lan) = &config.lan {
         let route = skiff_pod_network::MachineRoute::open().context("open a socket of the machine")?;
         machine = Some(route.into());
-        lan.enter()?;
+        network = Some(lan.enter_all_but_network()?);
     }
     let host_mounts = skiff_volume::HostMounts::open().context("open the host's mount namespace")?;
     let entered = enter::enter_after(&config.run_dir, config.restart.predecessor, user)?;
     enter::share_mounts()?;
+    let mut init = None;
+    if config.machine.is_some() {
+        let program = std::env::current_exe().context("find skiff's binary")?;
+        let network = network.as_ref().map(|network| &network.namespace);
+        init = Some(machine::start(&config.paths(), &config.run_dir, &program, network)?);
+    }
+    // This may start a thread, after which the process can neither fork nor join a mount namespace.
+    if let Some(network) = network {
+        network.enter()?;
+    }
     descriptors::raise();
     let predecessor = restart::Predecessor::find(&config.run_dir, &mut handover, reached)?;
     // The node namespace is destroyed with its last pods, and an inherited socket must not keep it alive.
@@ -164,6 +180,7 @@ fn start(
     let runtimes = restart::Runtimes::start(control, 2).context("start the async runtime")?;
     let spawner_process = spawner.pidfd().try_clone_to_owned()?;
     let inherited = agent::InheritedState {
+        init,
         machine,
         host_mounts: (!entered.rootless).then_some(host_mounts),
         saved,
@@ -223,6 +240,23 @@ pub fn open_images(config: &Config) -> anyhow::Result<skiff_image::ImageStore> {
     // A command pulls for the user who runs it, and not for a pod.
     images.user_files.sharing = skiff_image::LoginSharing::All;
     Ok(skiff_image::ImageStore::open(images)?.with_listener_check(std::sync::Arc::new(check)))
+}
+
+/// Opens the store of a running machine for pulls as its pods make them: in its network, with its files, and
+/// without the user's logins. Must be called before any thread is started.
+pub fn open_images_of_machine(config: &Config) -> anyhow::Result<skiff_image::ImageStore> {
+    let user = enter::host_user();
+    let lan = config.lan.as_ref().context("the node is not a machine")?;
+    let network = lan.enter_all_but_network()?;
+    let files = node_files::below(&machine::root(&config.run_dir)?).context("open the node's file tree")?;
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    network.enter()?;
+    let check = registry_check::BesideAgent {
+        data_dir: config.data_dir.clone(),
+        lock: config.run_dir.join(LOCK_FILE),
+    };
+    let store = skiff_image::ImageStore::open(config.images(enter::entered(user)))?;
+    Ok(store.with_node_files(files).with_listener_check(std::sync::Arc::new(check)))
 }
 
 /// Moves an ordinary user's process into a new user namespace with the agent's id mapping, where files have

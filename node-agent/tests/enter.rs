@@ -40,9 +40,10 @@ fn main() {
         eviction: Default::default(),
         insecure_registries: Vec::new(),
         registry_services: Vec::new(),
-        mounts: Vec::new(),
+        machine: None,
         image_cache: None,
         is_temporary: false,
+        system_logs: None,
         mirrors: Vec::new(),
         registries: Default::default(),
     };

@@ -8,6 +8,7 @@
 //! [`crate::topology`] keeps the list of nodes.
 
 pub mod add;
+pub mod machine;
 pub mod objects;
 pub mod options;
 mod rejoin;

@@ -7,26 +7,30 @@
 //! | a directory above those | the host's, with those mounted inside; a mirror in `host` if it lacks the mount points | `view` |
 //! | a path that a rootless user cannot create | `host` | `redirect` |
 //!
-//! A [`Mount`] of the node comes before all of these.
+//! A node that is a [`Machine`] has a file tree of its own in `host` instead of the last two (`tree`).
 //!
 //! Paths are absolute and clean. All functions that take one may block.
 
+mod earlier_releases;
 pub mod log_links;
 mod redirect;
 #[cfg(test)]
 mod tests;
+mod tree;
 mod view;
 
 use std::{
     fs, io,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use tokio_util::sync::CancellationToken;
 
 pub use self::{
     redirect::{Create, Notice, Placement, is_kernel_path},
+    tree::{Machine, Mount, PROGRAM},
     view::{Part, is_above_kubelet_paths},
 };
 
@@ -40,7 +44,7 @@ const KUBELET_PATHS: [(&str, &str); 3] = [
     ("/var/log/containers", log_links::DIR),
 ];
 
-/// The directory of redirected paths and mirrors in the data directory.
+/// The directory of redirected paths and mirrors, or of a machine's tree, in the data directory.
 const REDIRECTED: &str = "host";
 
 /// The directories that a kubelet creates at its start. Charts mount them with the type `Directory`.
@@ -64,6 +68,14 @@ pub enum Error {
     },
     #[error("{path:?} does not exist, and {disk:?} is in /etc/fstab but is not mounted")]
     Unmounted { path: PathBuf, disk: PathBuf },
+    #[error("mount {path:?} at {at:?} in the node")]
+    Mount {
+        path: PathBuf,
+        at: PathBuf,
+        source: io::Error,
+    },
+    #[error(transparent)]
+    Record(#[from] skiff_support::versioned::FormatError),
 }
 
 impl Error {
@@ -76,22 +88,11 @@ impl Error {
     }
 }
 
-/// A path of the machine that the pods of a node name by another path.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mount {
-    /// The path on the machine.
-    pub source: PathBuf,
-    /// The host path that pods name.
-    pub at: PathBuf,
-    /// Whether the volumes at or below `at` are read-only.
-    pub is_read_only: bool,
-}
-
 /// Translates the host paths that pods and plugins name. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct HostPaths {
     data: PathBuf,
-    node_mounts: Vec<Mount>,
+    machine: Option<Arc<Machine>>,
     kubelet_used: CancellationToken,
 }
 
@@ -100,35 +101,17 @@ impl HostPaths {
     pub fn new(data: &Path) -> Self {
         Self {
             data: data.to_owned(),
-            node_mounts: Vec::new(),
+            machine: None,
             kubelet_used: CancellationToken::new(),
         }
     }
 
-    /// Returns the translation for a node with these mounts.
-    pub fn with_mounts(self, node_mounts: Vec<Mount>) -> Self {
-        Self { node_mounts, ..self }
-    }
-
-    /// Returns the innermost mount of the node that has `path`, and the place of `path` on the machine.
-    fn mounted(&self, path: &Path) -> Option<(&Mount, PathBuf)> {
-        let outer = self
-            .node_mounts
-            .iter()
-            .filter(|mount| path.starts_with(&mount.at));
-        let mount = outer.max_by_key(|mount| mount.at.components().count())?;
-        Some((mount, join(&mount.source, path.strip_prefix(&mount.at).ok()?)))
-    }
-
-    /// Returns whether a path that a pod names is in a read-only mount of the node. No I/O.
-    pub fn is_read_only(&self, path: &Path) -> bool {
-        self.mounted(path).is_some_and(|(mount, _)| mount.is_read_only)
-    }
-
-    /// Returns whether a path of the machine is in the source of a read-only mount of the node. No I/O.
-    pub fn is_read_only_source(&self, path: &Path) -> bool {
-        let mut read_only = self.node_mounts.iter().filter(|mount| mount.is_read_only);
-        read_only.any(|mount| path.starts_with(&mount.source))
+    /// Returns the translation for a node that may be a machine of its own.
+    pub fn with_machine(self, machine: Option<Machine>) -> Self {
+        Self {
+            machine: machine.map(Arc::new),
+            ..self
+        }
     }
 
     /// Returns the directory that pods see as [`KUBELET`]. It may not exist before [`Self::kubelet_used`].
@@ -165,8 +148,8 @@ impl HostPaths {
 
     /// Returns where the agent finds a path that a pod or a plugin names. Creates nothing.
     pub fn locate(&self, path: &Path) -> PathBuf {
-        if let Some((_, place)) = self.mounted(path) {
-            return place;
+        if self.is_machine() {
+            return self.locate_in_tree(path);
         }
         match self.split_kubelet_path(path) {
             Some((dir, rest)) => join(&dir, rest),
@@ -182,9 +165,19 @@ impl HostPaths {
         KUBELET_PATHS.iter().find_map(split)
     }
 
-    /// Creates the kubelet's paths that a mount of `path` shows. Returns one at which the host has files of
-    /// its own, if any.
+    /// Creates the kubelet's paths that a pod's mount of `path` shows. Returns one at which the host has files
+    /// of its own, if any.
     fn create_kubelet_paths(&self, path: &Path) -> Result<Option<&'static str>, Error> {
+        let shown = self.create_kubelet_dirs(path)?;
+        if shown.contains(&KUBELET) {
+            self.kubelet_used.cancel();
+        }
+        let is_covered = |named: &&str| Path::new(named).exists() && !is_empty_dir(named.as_ref());
+        Ok(shown.into_iter().rfind(is_covered))
+    }
+
+    /// Creates the directories of the kubelet's paths at, above or below `path`, and returns those paths.
+    fn create_kubelet_dirs(&self, path: &Path) -> Result<Vec<&'static str>, Error> {
         let create = |dir: PathBuf, mode| {
             fs::DirBuilder::new()
                 .recursive(true)
@@ -192,7 +185,7 @@ impl HostPaths {
                 .create(&dir)
                 .map_err(Error::io("create", &dir))
         };
-        let mut covered = None;
+        let mut shown = Vec::new();
         for (named, own) in KUBELET_PATHS {
             if !path.starts_with(named) && !Path::new(named).starts_with(path) {
                 continue;
@@ -203,13 +196,10 @@ impl HostPaths {
                 IN_KUBELET
                     .iter()
                     .try_for_each(|name| create(self.kubelet().join(name), 0o750))?;
-                self.kubelet_used.cancel();
             }
-            if Path::new(named).exists() && !is_empty_dir(named.as_ref()) {
-                covered = Some(named);
-            }
+            shown.push(named);
         }
-        Ok(covered)
+        Ok(shown)
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
 
 use skiff_sys::mount_table;
 
-use crate::{Error, HostPaths, REDIRECTED, join, view::HOST};
+use crate::{Error, HostPaths, REDIRECTED, join, tree::is_seeded, view::HOST};
 
 /// Docker's logs, which log collectors mount. Where Docker is installed, only root can search the parent. No
 /// pod's log is there.
@@ -49,6 +49,8 @@ pub enum Notice {
     Unmounted(PathBuf),
     /// The host has files at this path of the kubelet.
     Covered(&'static str),
+    /// The host has files at this path, which the node's pods had before the node got a tree of its own.
+    LeftOnHost,
 }
 
 impl Notice {
@@ -59,6 +61,7 @@ impl Notice {
             Self::Superseded(_) => "HostPathNoLongerRedirected",
             Self::Unmounted(_) => "HostPathNotMounted",
             Self::Covered(_) => "HostPathOfAnotherKubelet",
+            Self::LeftOnHost => "HostPathLeftOnHost",
         }
     }
 }
@@ -82,6 +85,10 @@ impl fmt::Display for Notice {
                 "is on {}, which is in /etc/fstab but is not mounted",
                 disk.display()
             ),
+            Self::LeftOnHost => f.write_str(
+                "is in the node's own file tree, and is empty. Pods of an earlier release had the files that the host has at this path: \
+                 if this pod needs them, copy them into the node with `docker cp`",
+            ),
             Self::Covered(path) => write!(
                 f,
                 "shows this node's {path}, not the files that the host has there"
@@ -100,9 +107,19 @@ pub struct Placement {
 }
 
 impl HostPaths {
-    /// Returns the directory of all redirected paths, unless it holds only directories and sockets.
+    /// Returns the directory of all redirected paths, unless it holds only directories, sockets and the files
+    /// that every machine has.
     pub fn redirected_files(&self) -> Option<PathBuf> {
-        Some(self.data.join(REDIRECTED)).filter(|dir| has_files(dir))
+        let root = self.root();
+        // A tree that cannot be inspected counts as data.
+        let has_tree = matches!(self.has_tree(), Ok(true));
+        let is_given = |place: &Path| {
+            has_tree
+                && place
+                    .strip_prefix(&root)
+                    .is_ok_and(|rest| is_seeded(&join("/".as_ref(), rest)))
+        };
+        has_files(&root, is_given).then_some(root)
     }
 
     /// Returns the place of a volume's path, which is created if it is missing. A path that the host has is
@@ -118,13 +135,8 @@ impl HostPaths {
                 notice,
             })
         };
-        if let Some((mount, place)) = self.mounted(path) {
-            if mount.is_read_only && create != Create::Nothing {
-                place.metadata().map_err(Error::io("inspect", &place))?;
-            } else {
-                create.at(&place).map_err(Error::io("create", &place))?;
-            }
-            return placed(&place, None);
+        if self.is_machine() {
+            return self.place_in_tree(path, create);
         }
         let covered = self.create_kubelet_paths(path)?.map(Notice::Covered);
         if let Some((dir, rest)) = self.split_kubelet_path(path) {
@@ -138,7 +150,8 @@ impl HostPaths {
             Ok(_) => {
                 // This call fails for a dangling symlink, which often leads to a disk that is not mounted.
                 create.at(path).map_err(Error::io("create", path))?;
-                let superseded = earlier.filter(|place| self.was_redirected(place) && has_files(place));
+                let superseded =
+                    earlier.filter(|place| self.was_redirected(place) && has_files(place, |_| false));
                 let notice = disk.map(Notice::Unmounted).or(superseded.map(Notice::Superseded));
                 return placed(path, notice.or(covered));
             }
@@ -219,8 +232,9 @@ fn resolve(path: &Path) -> PathBuf {
         .unwrap_or_else(|| path.to_owned())
 }
 
-/// Returns whether a tree holds more than directories, sockets and a mirror's links, or cannot be read.
-fn has_files(root: &Path) -> bool {
+/// Returns whether a tree holds more than directories, sockets, a mirror's links and ignored files, or cannot
+/// be read.
+pub(crate) fn has_files(root: &Path, is_ignored: impl Fn(&Path) -> bool) -> bool {
     use std::os::unix::fs::FileTypeExt as _;
 
     let mut pending = vec![root.to_owned()];
@@ -230,6 +244,7 @@ fn has_files(root: &Path) -> bool {
                 Ok(names) => pending.extend(names.iter().map(|name| path.join(name))),
                 Err(_) => return true,
             },
+            Ok(_) if is_ignored(&path) => {}
             Ok(kind) if kind.is_socket() || path.read_link().is_ok_and(|target| target.starts_with(HOST)) => {
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {}

@@ -104,22 +104,3 @@ fn a_mirror_whose_last_use_cannot_be_read_keeps_its_links() {
     view::create_mirror(&host, &mirror, &[], &last_use).unwrap_err();
     assert!(mirror.join("new").is_symlink());
 }
-
-#[test]
-fn the_innermost_mount_of_the_node_decides_and_a_read_only_one_gains_nothing() {
-    let dir = tempfile::tempdir().unwrap();
-    let mount = |source: &str, at: &str, is_read_only| Mount {
-        source: dir.path().join(source),
-        at: at.into(),
-        is_read_only,
-    };
-    let mounts = vec![mount("inner", "/data/in", true), mount("outer", "/data", false)];
-    let paths = HostPaths::new(dir.path()).with_mounts(mounts);
-    let place = |path: &str| paths.place(path.as_ref(), Create::Directory, true);
-    assert_eq!(place("/data/index").unwrap().path, dir.path().join("outer/index"));
-    assert!(place("/data/in/new").is_err());
-    assert_eq!(names(dir.path()), ["outer"]);
-    assert!(paths.is_read_only("/data/in/new".as_ref()));
-    assert!(!paths.is_read_only("/data/index".as_ref()));
-    assert_eq!(paths.locate("/data/in/a".as_ref()), dir.path().join("inner/a"));
-}

@@ -16,7 +16,7 @@ use std::{
 use crate::{Error, HostPaths, KUBELET_PATHS, REDIRECTED, entries, join};
 
 /// The parents of the kubelet's paths.
-const PARENTS: [&str; 2] = ["/var/lib", "/var/log"];
+pub(crate) const PARENTS: [&str; 2] = ["/var/lib", "/var/log"];
 
 /// The name under which a mirror shows the host's directory.
 pub(crate) const HOST: &str = ".host";

@@ -141,6 +141,7 @@ fn configuration(pod: &Pod, container: &Container, args: Vec<String>, env: Vec<S
         cgroups: false,
         rootless: true,
         single_id: false,
+        is_machine: false,
         pid_of: None,
         oom_score_adj: cgroup::oom_score_adj(pod, container, 1 << 30),
         open_files: 1024,

@@ -45,6 +45,7 @@ pub fn create_container(dir: &Path, rootless: bool, single_id: bool) -> io::Resu
         cgroups: false,
         rootless,
         single_id,
+        is_machine: false,
         pid_of: None,
         oom_score_adj: 1000,
         open_files: 64,

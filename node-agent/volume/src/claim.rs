@@ -109,11 +109,9 @@ async fn mount(
         }
         existing_path(request, &spec).await?
     };
-    let host_path = spec.host_path.as_ref().map(|source| &source.path);
-    let named = host_path.or(spec.local.as_ref().map(|source| &source.path));
     let read_only = read_only
         || has_read_only_option
-        || !is_provisioned && named.is_some_and(|path| hostpath::is_read_only(request, path))
+        || !is_provisioned && hostpath::is_read_only(request, &path).await?
         || admit::placement(volume)?.is_snapshot;
     // As in Kubernetes, hostPath and read-only volumes keep their owners.
     if let Some(group) = FsGroup::of(request.pod).filter(|_| spec.local.is_some() && !read_only) {

@@ -6,7 +6,7 @@ use std::{
     os::unix::fs::FileTypeExt as _,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use async_trait::async_trait;
@@ -43,7 +43,7 @@ impl Plugin for HostPath {
         if request.is_bidirectional() {
             warn_unless_shared(request, &path).await?;
         }
-        let read_only = is_read_only(request, &source.path);
+        let read_only = is_read_only(request, &path).await?;
         Ok(ReadyVolume {
             origin: Origin::HostPath,
             ..ReadyVolume::new(path, read_only)
@@ -56,10 +56,11 @@ impl Plugin for HostPath {
     }
 }
 
-/// Returns whether a host path is in a read-only mount of the node.
-pub(super) fn is_read_only(request: &Request<'_>, path: &str) -> bool {
-    let named = skiff_pod_spec::path::absolute(path);
-    request.context.config.paths.is_read_only(Path::new(&named))
+/// Returns whether a place is on a read-only mount of the node.
+pub(super) async fn is_read_only(request: &Request<'_>, place: &Path) -> Result<bool, Error> {
+    let paths = request.context.config.paths.clone();
+    let inspect = move |place: &Path| Ok(paths.is_read_only(place)?);
+    request.on_host_path(place, inspect).await
 }
 
 /// Returns the path of a pod's or a PersistentVolume's source, after checking its type.
@@ -85,11 +86,14 @@ pub(super) async fn place(request: &Request<'_>, named: &str, create: Create) ->
     let context = request.context;
     let paths = context.config.paths.clone();
     let rootless = context.config.rootless;
+    let created = request.pod.metadata.creation_timestamp.as_ref();
+    let created = created.map_or_else(SystemTime::now, |time| time.0.into());
     let place = move |path: &Path| {
+        paths.keep_for_earlier_pod(path, created)?;
         paths
             .place(path, create, rootless)
             .map_err(|error| match closed_folder(path) {
-                Some(closed) if rootless => closed,
+                Some(closed) if rootless && !paths.is_machine() => closed,
                 _ => error.into(),
             })
     };

@@ -95,7 +95,7 @@ impl Mounted {
             }
             Some(HostFile {
                 volume: mount.name.clone(),
-                top: volume.path.clone(),
+                top: self.paths.path_on_host(&volume.path)?,
                 sub_path: path::relative(&sub_path(mount, env).ok()?),
                 is_writable: Access::of(mount) == Access::Write && !volume.read_only,
                 is_claim: volume.origin == Origin::ClaimedHostPath,
@@ -191,15 +191,15 @@ impl Mounted {
             self.share_with_host(&mut parts, &holder).map_err(failed)?;
             at = holder.join("subpath");
         }
+        if let Some(path) = self.paths.path_in_tree(&parts[0].source) {
+            // Another pod may have put a symlink there since the volume was set up, which the runtime would
+            // follow out of the node.
+            let pinned = at.with_added_extension("node");
+            parts[0].source =
+                subpath::bind_in_root(&self.paths.root(), &path, &pinned, propagation).map_err(failed)?;
+        }
         if !sub.is_empty() {
-            let volume = &parts[0].source;
-            // The agent could create a missing sub-path in a read-only mount of the node, but must not.
-            let is_locked = self.volume(&wanted.name)?.read_only && self.paths.is_read_only_source(volume);
-            let bound = if is_locked && !volume.join(&sub).exists() {
-                Err(io::ErrorKind::ReadOnlyFilesystem.into())
-            } else {
-                subpath::bind(volume, &sub, &at, propagation)
-            };
+            let bound = subpath::bind(&parts[0].source, &sub, &at, propagation);
             parts[0].source = bound.map_err(|source| BindError::SubPath {
                 mount: wanted.name.clone(),
                 container: container.name.clone(),
@@ -263,6 +263,9 @@ pub fn binds(
         let slot = format!("{}-{index}", container.name);
         let parts = mounted.parts(container, wanted, &sub, &slot)?;
         let top = &targets[index];
+        // A sub-path can lead to a read-only mount of the node, which the runtime would make writable.
+        let is_read_only = volume.read_only
+            || volume.origin != Origin::Provided && mounted.paths.is_read_only(&parts[0].source)?;
         for part in &parts {
             let below = part.at.strip_prefix(&parts[0].at).unwrap_or(&part.at);
             let target = path::absolute(&format!("{top}/{}", below.display()));
@@ -275,7 +278,7 @@ pub fn binds(
                 source: part.source.clone(),
                 target,
                 access: match Access::of(wanted) {
-                    Access::Write if volume.read_only => Access::Read,
+                    Access::Write if is_read_only => Access::Read,
                     asked => asked,
                 },
                 recursive: true,
@@ -332,31 +335,6 @@ fn expand_sub_path(text: &str, env: &Variables<'_>) -> Result<String, BindError>
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_sub_path_is_not_created_in_a_read_only_mount_of_the_node() {
-        let dir = tempfile::tempdir().unwrap();
-        let source = dir.path().join("source");
-        std::fs::create_dir(&source).unwrap();
-        let mount = skiff_host_paths::Mount {
-            source: source.clone(),
-            at: "/srv".into(),
-            is_read_only: true,
-        };
-        let mounted = Mounted {
-            volumes: [("site".into(), ReadyVolume::new(source.clone(), true))].into(),
-            subpaths: dir.path().join("subpaths"),
-            holders: dir.path().join("holders"),
-            paths: HostPaths::new(&dir.path().join("data")).with_mounts(vec![mount]),
-            host_mounts: None,
-        };
-        let wanted = VolumeMount {
-            name: "site".into(),
-            ..VolumeMount::default()
-        };
-        let parts = mounted.parts(&Container::default(), &wanted, "new", "0");
-        assert!(parts.is_err() && !source.join("new").exists());
-    }
 
     #[test]
     fn a_sub_path_needs_a_value_for_each_variable() {

@@ -2,8 +2,9 @@
 //! the volume, and the resolved file (not the path) is bound in a directory that only the agent writes to.
 
 use std::{
+    fs::File,
     io,
-    os::fd::{AsRawFd as _, OwnedFd},
+    os::fd::{AsFd as _, AsRawFd as _, OwnedFd},
     path::{Component, Path, PathBuf},
 };
 
@@ -12,6 +13,7 @@ use rustix::{
     mount::MountPropagationFlags,
 };
 use skiff_pod_spec::path;
+use skiff_sys::path::open_in_root;
 
 use crate::fs::{attach, clone_tree};
 
@@ -53,6 +55,25 @@ pub(super) fn bind(
         }
         found => found?,
     };
+    bind_opened(&found, at, propagation)
+}
+
+/// Binds `path` to `at` and returns `at`. The path is resolved as if `root` were `/`.
+pub(super) fn bind_in_root(
+    root: &Path,
+    path: &Path,
+    at: &Path,
+    propagation: Option<MountPropagationFlags>,
+) -> io::Result<PathBuf> {
+    let found = open_in_root(File::open(root)?.as_fd(), path, OFlags::PATH, Mode::empty())?;
+    bind_opened(&found, at, propagation)
+}
+
+fn bind_opened(
+    found: &OwnedFd,
+    at: &Path,
+    propagation: Option<MountPropagationFlags>,
+) -> io::Result<PathBuf> {
     let source = format!("/proc/self/fd/{}", found.as_raw_fd());
     // The bind of an earlier instance.
     super::unmount(at)?;

@@ -35,11 +35,12 @@ use crate::{
 const OWN_BINARY: &str = "/proc/self/exe";
 
 /// The namespaces that the spawner joins. The first grants the right to join the others.
-const NAMESPACES: [&str; 4] = [
+const NAMESPACES: [&str; 5] = [
     "/proc/self/ns/user",
     "/proc/self/ns/mnt",
     "/proc/self/ns/net",
     "/proc/self/ns/uts",
+    "/proc/self/ns/ipc",
 ];
 
 /// Whether `main` calls [`serve_if_launched`]. Otherwise a launch would run the whole program a second time.
@@ -127,8 +128,8 @@ impl Spawner {
 }
 
 impl Launched {
-    /// Moves the spawner into the caller's user, mount, network and UTS namespaces, and waits until it is
-    /// there. The spawner keeps the descriptors in `hold` (at most 14; a lock, for example) open until it
+    /// Moves the spawner into the caller's user, mount, network, UTS and IPC namespaces, and waits until it
+    /// is there. The spawner keeps the descriptors in `hold` (at most 13; a lock, for example) open until it
     /// exits; supervisors do not.
     ///
     /// # Errors

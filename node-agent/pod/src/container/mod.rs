@@ -137,7 +137,10 @@ async fn prepare(
         Source::Bundle { spec, .. } => bundle_process(spec),
     };
     let edits = devices::allocate(context, pod, &request.container).await?;
-    let pid_of = target(&request).await?;
+    let mut pid_of = target(&request).await?;
+    if has_host_pid(pod) {
+        pid_of = pid_of.or(context.config.node_init);
+    }
     let dirs = context.config.dirs.pod(pod);
     Box::pin(volume::check_csi_mounts(
         namespace,
@@ -268,7 +271,7 @@ fn build(
     add_pod_files(&mut binds, context, request)?;
     declared_volumes::add(&request.source, &instance, &mut binds)?;
     let shm = if has_host_ipc(pod) {
-        PathBuf::from("/dev/shm")
+        context.config.paths.locate("/dev/shm".as_ref())
     } else {
         dirs.shm()
     };
@@ -317,6 +320,7 @@ fn build(
         cgroups: context.config.cgroups.any,
         rootless: context.config.rootless,
         single_id: context.config.single_id,
+        is_machine: context.config.paths.is_machine(),
         pid_of,
         oom_score_adj: cgroup::oom_score_adj(pod, container, context.config.capacity.memory),
         open_files: open_files(),
@@ -424,10 +428,10 @@ fn add_pod_files(
         let dev = Path::new("/dev");
         Path::new(&bind.target) == dev
             && (bind.propagation == Propagation::Bidirectional
-                || context.config.rootless && bind.source == dev)
+                || context.config.rootless && (bind.source == dev || context.config.paths.is_machine()))
     });
     // Message queues are visible through a mount of their IPC namespace, so bind the host's.
-    let queues = PathBuf::from("/dev/mqueue");
+    let queues = context.config.paths.locate("/dev/mqueue".as_ref());
     if has_host_ipc(&request.pod) && queues.is_dir() && !keeps_dev {
         binds.push(private_bind(queues, "/dev/mqueue", Access::Write));
     }
@@ -443,6 +447,10 @@ fn add_pod_files(
         binds.push(private_bind(source, &target, Access::Write));
     }
     Ok(())
+}
+
+fn has_host_pid(pod: &Pod) -> bool {
+    pod.spec.as_ref().is_some_and(|spec| spec.host_pid == Some(true))
 }
 
 fn has_host_ipc(pod: &Pod) -> bool {

@@ -135,6 +135,8 @@ pub(crate) struct Input<'a> {
     pub rootless: bool,
     /// Only user and group 0 exist.
     pub single_id: bool,
+    /// Whether the node has namespaces of its own, which the agent's user namespace owns.
+    pub is_machine: bool,
     /// A process whose PID namespace the container shares.
     pub pid_of: Option<u32>,
     /// See [`crate::cgroup::oom_score_adj`].
@@ -274,9 +276,8 @@ pub(super) fn capabilities(security: &SecurityContext) -> Vec<String> {
 }
 
 fn namespaces(input: &Input<'_>) -> Value {
-    let spec = input.pod.spec.as_ref();
     let mut list = vec!["mount"];
-    if spec.and_then(|spec| spec.host_pid) != Some(true) && input.pid_of.is_none() {
+    if !super::has_host_pid(input.pod) && input.pid_of.is_none() {
         list.push("pid");
     }
     if !super::has_host_ipc(input.pod) {
@@ -313,17 +314,18 @@ fn cgroup_access(input: &Input<'_>) -> Option<&'static str> {
     // user's other processes may share that cgroup.
     let may_mount = capabilities(&security).iter().any(|name| name == "CAP_SYS_ADMIN");
     // The host's `/sys` includes its cgroups.
-    let has_host_sys = input.rootless && pod::host_network(input.pod);
-    (may_mount && !has_host_sys).then_some("ro")
+    (may_mount && !has_host_sys(input)).then_some("ro")
+}
+
+fn has_host_sys(input: &Input<'_>) -> bool {
+    input.rootless && !input.is_machine && pod::host_network(input.pod)
 }
 
 fn mounts(input: &Input<'_>, privileged: bool) -> Value {
-    let host_network = pod::host_network(input.pod);
     // Group 5 owns terminals by convention, where it exists.
     let tty = if input.single_id { "gid=0" } else { "gid=5" };
-    let host_pid = input.pod.spec.as_ref().and_then(|spec| spec.host_pid) == Some(true);
     // Only the owner of a namespace may mount its procfs or mqueue, so the host's mounts are bound instead.
-    let processes = if input.rootless && host_pid {
+    let processes = if input.rootless && !input.is_machine && super::has_host_pid(input.pod) {
         json!({"destination": "/proc", "type": "none", "source": "/proc",
                "options": ["rbind", "rslave", "nosuid", "noexec", "nodev"]})
     } else {
@@ -343,7 +345,7 @@ fn mounts(input: &Input<'_>, privileged: bool) -> Value {
                          "options": ["nosuid", "noexec", "nodev"]}),
         );
     }
-    if input.rootless && host_network {
+    if has_host_sys(input) {
         // sysfs belongs to the network namespace, and the host's is not ours to mount.
         list.push(json!({"destination": "/sys", "type": "none", "source": "/sys",
                          "options": ["rbind", "rslave", "nosuid", "noexec", "nodev", "ro"]}));
@@ -429,6 +431,7 @@ mod tests {
             cgroups: false,
             rootless: true,
             single_id: false,
+            is_machine: false,
             pid_of: None,
             oom_score_adj: 0,
             open_files: 1024,

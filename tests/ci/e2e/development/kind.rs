@@ -9,14 +9,15 @@ use super::Named;
 use crate::{has, same};
 
 skiff_tests::cases! {
-    own: a_script_for_kind_passes;
+    own: a_script_for_kind_passes, pods_reach_their_node_and_not_the_users_machine;
     ordinary: a_cluster_keeps_its_nodes_and_kind_deletes_only_its_own,
         a_cluster_of_kind_ends_with_the_throw_away_cluster_around_it;
 }
 
-/// Runs a shell command in the home directory, with the link first in `PATH`.
-fn shell(host: &Host, line: &str) -> Result<Output> {
-    let script = format!("cd && PATH=$HOME/bin:$PATH && {line}");
+/// Runs a shell command in the home directory, with the links first in `PATH`. A Docker that is installed
+/// behind them finds no engine.
+pub(super) fn shell(host: &Host, line: &str) -> Result<Output> {
+    let script = format!("cd && export DOCKER_HOST=unix://$HOME/none PATH=$HOME/bin:$PATH && {line}");
     run(&mut host.users_command("/bin/sh".as_ref(), ["-c", &script])?)
 }
 
@@ -24,18 +25,27 @@ fn link(host: &Host) -> Result<()> {
     host.skiff("kind link ~/bin").succeeds().map(drop)
 }
 
-fn a_script_for_kind_passes(user: User) -> Result<()> {
+/// Runs a script that gets an image's archive, and that must leave no cluster and no process.
+fn script_passes(user: User, script: &str) -> Result<()> {
     let lan = Lan::new()?;
     let host = lan.host(user)?;
     let named = Named(&host);
     link(&host)?;
-    fs::write(host.home().join("kind.sh"), include_str!("kind.sh"))?;
+    fs::write(host.home().join("job.sh"), script)?;
     let image_script = include_str!("../../../../examples/hello-image.sh");
     fs::write(host.home().join("image.sh"), image_script)?;
-    let output = shell(&host, "sh image.sh hello.tar && bash kind.sh hello.tar")?;
+    let output = shell(&host, "sh image.sh hello.tar && bash job.sh hello.tar")?;
     has(&output.succeeds()?, &["passed"])?;
     same(named.list()?.len(), 0)?;
     same(host.processes(), Vec::new())
+}
+
+fn a_script_for_kind_passes(user: User) -> Result<()> {
+    script_passes(user, include_str!("kind.sh"))
+}
+
+fn pods_reach_their_node_and_not_the_users_machine(user: User) -> Result<()> {
+    script_passes(user, include_str!("kind_machine.sh"))
 }
 
 fn a_cluster_keeps_its_nodes_and_kind_deletes_only_its_own(user: User) -> Result<()> {
