@@ -37,8 +37,8 @@ pub struct Config {
     pub labels: Vec<(String, String)>,
     /// Taints to register with. A Node that exists keeps its own.
     pub taints: Vec<Taint>,
-    /// The paths of the machine that this node's pods name by other host paths.
-    pub mounts: Vec<skiff_host_paths::Mount>,
+    /// The settings of a node that is a machine of its own.
+    pub machine: Option<skiff_host_paths::Machine>,
     /// Cluster domain.
     pub cluster_domain: String,
     /// Address of the cluster DNS service.
@@ -94,6 +94,8 @@ pub struct Config {
     pub image_cache: Option<skiff_image::UserCache>,
     /// Whether the cluster is deleted after one command, so that its images need not survive a crash.
     pub is_temporary: bool,
+    /// The logs of the system pods of a kind cluster; `None` in any other.
+    pub system_logs: Option<crate::SystemLogs>,
 }
 
 impl Config {
@@ -105,12 +107,25 @@ impl Config {
         }
     }
 
+    /// Returns the places of the paths that the node's pods name.
+    pub(crate) fn paths(&self) -> HostPaths {
+        HostPaths::new(&self.data_dir).with_machine(self.machine.clone())
+    }
+
+    fn aliases(&self) -> Option<crate::lan::Aliases> {
+        self.lan.as_ref()?.aliases
+    }
+
     pub(crate) fn client(&self) -> skiff_node_client::Config {
         skiff_node_client::Config {
             node_name: self.node_name.clone(),
             kubeconfig: self.kubeconfig.clone(),
             key: self.key.clone(),
             node_ip: self.node_ip,
+            alias: self
+                .aliases()
+                .zip(self.node_ip)
+                .map(|(aliases, ip)| aliases.to_published(ip)),
             is_dual_stack: self.cluster_cidr.v6.is_some(),
             forwarder_port: self.forwarder_port,
             lookups: skiff_node_client::AddressLookups {
@@ -175,6 +190,7 @@ impl Config {
             cluster_domain: self.cluster_domain.clone(),
             cluster_dns: self.cluster_dns,
             resolv_conf: self.resolv_conf.clone(),
+            has_corefile: self.system_logs.is_some(),
             cluster_cidr: self.cluster_cidr,
             service_cidr: self.service_cidr,
             node_port_addresses: self.node_port_addresses.clone(),
@@ -187,6 +203,7 @@ impl Config {
                 .as_ref()
                 .and(self.node_ip)
                 .and_then(crate::lan::router_of),
+            aliases: self.aliases(),
             machine: None,
             loopback: self.loopback.clone(),
             registries: self.unverified_registries(),
@@ -220,8 +237,11 @@ impl Config {
         entered: EnteredNamespaces,
         capacity: Capacity,
         cgroups: cgroup::Support,
+        node_init: Option<u32>,
     ) -> skiff_pod::Config {
         skiff_pod::Config {
+            paths: self.paths(),
+            node_init,
             dirs: self.dirs(),
             rootless: entered.rootless,
             single_id: entered.single_id,
@@ -233,6 +253,7 @@ impl Config {
             resolv_conf: self.resolv_conf.clone(),
             allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.clone(),
             seccomp_default: self.seccomp_default,
+            has_system_pods: self.system_logs.is_some(),
         }
     }
 

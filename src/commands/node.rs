@@ -178,7 +178,7 @@ fn statuses(cluster: &Paths) -> Result<Vec<NodeStatus>> {
             name: id.to_string(),
             node_name: layout.profiles.get(id).map(|profile| profile.name.clone()),
             server: member.is_server,
-            address: layout.address(*id),
+            address: layout.published_address(*id),
             state: match host {
                 _ if member.is_leaving => "removing",
                 Some(_) if node.is_running() => "running",

@@ -86,7 +86,8 @@ pub fn run(paths: &Paths, args: &UpArgs, given: &GivenSettings, forget_flags: bo
     let timeout = Duration::from_secs(args.timeout);
     let has_switch = layout.is_some();
     let started = if let Some(layout) = layout {
-        let start_nodes = || local_nodes::start::up(paths, layout, &fixed, &settings, timeout);
+        let number = start.cluster_number();
+        let start_nodes = || local_nodes::start::up(paths, layout, number, &fixed, &settings, timeout);
         let count = match topology::State::load(paths)? {
             Some(running) => {
                 check_settings_apply(&running.settings()?, &settings)?;

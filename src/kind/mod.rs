@@ -1,23 +1,27 @@
 //! skiff under the name `kind` (`docs/guides/kind.md`). [`link`] gives it that name, and [`run`] translates
-//! each command of kind to those of skiff.
+//! each command of kind to those of skiff. [`docker`] and [`tools`] stand in for the programs with which
+//! scripts reach kind's nodes.
 
 mod args;
+mod child;
 mod cluster;
 mod config;
+mod docker;
 mod logs;
 mod patches;
 #[cfg(test)]
 mod tests;
+mod tools;
 
 use std::{
     fs::{self, File},
     io::{self, ErrorKind},
-    path::Path,
+    path::{Path, PathBuf},
     process::ExitCode,
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use clap::{CommandFactory as _, Parser as _};
+use clap::CommandFactory as _;
 
 use self::{
     args::{Cli, Command, ContextArgs, Create, CreateArgs, Delete, Export, Get, Kubeconfig, Load, LoadArgs},
@@ -25,8 +29,10 @@ use self::{
     config::Plan,
 };
 use crate::{
+    args::Engine,
     cli::Invocation,
     envtest, kubeconfig,
+    local_nodes::machine,
     output::{self, error_chain, printable, say, shell_word},
     paths::{self, Paths},
     process, topology,
@@ -36,16 +42,34 @@ use crate::{
 const KIND_VERSION: &str = "0.33.0";
 const MIN_WAIT_SECONDS: u64 = 60;
 
-/// Runs kind's command line if skiff was started under that name.
+/// Runs the command line of kind, or of a program around it, if skiff was started under that name.
 pub fn run_if_named() -> Option<ExitCode> {
-    if !is_kind(std::env::args_os().next()?.as_ref()) {
-        return None;
+    let mut words = std::env::args_os();
+    let program = PathBuf::from(words.next()?);
+    let words = Vec::from_iter(words);
+    let result = match program.file_name()?.to_str()? {
+        "docker" => docker::run(Engine::Docker, &words),
+        "podman" => docker::run(Engine::Podman, &words),
+        docker::TERMINAL_HELPER => docker::take_terminal(&words),
+        name if machine::TOOLS.contains(&name) => tools::run(name, &words).map(|()| 0),
+        _ if is_kind(&program) => return Some(run_kind()),
+        _ => return None,
+    };
+    match result.and_then(|code| output::finish().map(|()| code)) {
+        Ok(code) => Some(ExitCode::from(u8::try_from(code).unwrap_or(1))),
+        Err(error) => {
+            eprintln!("Error: {}", error_chain(&error));
+            Some(ExitCode::FAILURE)
+        }
     }
-    let result = match Cli::try_parse() {
+}
+
+fn run_kind() -> ExitCode {
+    let result = match Cli::from_words(std::env::args_os()) {
         Ok(cli) => run(&cli).and_then(|()| output::finish()),
         Err(usage) if usage.use_stderr() => {
             eprint!("{usage}");
-            return Some(ExitCode::FAILURE);
+            return ExitCode::FAILURE;
         }
         Err(help) => {
             output::write(format_args!("{help}"));
@@ -54,9 +78,9 @@ pub fn run_if_named() -> Option<ExitCode> {
     };
     if let Err(error) = result {
         eprintln!("ERROR: {}", error_chain(&error));
-        return Some(ExitCode::FAILURE);
+        return ExitCode::FAILURE;
     }
-    Some(ExitCode::SUCCESS)
+    ExitCode::SUCCESS
 }
 
 /// Whether a program has kind's name. Makefiles and pytest-kind add a version to it.
@@ -65,8 +89,8 @@ fn is_kind(program: &Path) -> bool {
     name.is_some_and(|name| name == "kind" || name.starts_with("kind-"))
 }
 
-/// `skiff kind link`: creates the link in `dir`.
-pub fn link(dir: &Path) -> Result<()> {
+/// `skiff kind link`: creates the links in `dir`, and prints the path of kind's.
+pub fn link(dir: &Path, with_podman: bool) -> Result<()> {
     let binary = std::env::current_exe().context("find skiff's binary")?;
     fs::create_dir_all(dir).with_context(|| format!("create {dir:?}"))?;
     let path = dir.join("kind");
@@ -75,6 +99,17 @@ pub fn link(dir: &Path) -> Result<()> {
             bail!("{path:?} exists, and is not a link to this program: remove it, or choose another folder")
         }
         linked => linked.with_context(|| format!("link {path:?} to {binary:?}"))?,
+    }
+    let engines: &[_] = if with_podman { &["docker", "podman"] } else { &["docker"] };
+    for engine in engines {
+        let path = dir.join(engine);
+        match envtest::link(&binary, &path) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => warn(&format!(
+                "{path:?} stays as it is, so `{engine} exec` does not reach the nodes: link into a folder \
+                 that comes before it in PATH"
+            )),
+            linked => linked.with_context(|| format!("link {path:?} to {binary:?}"))?,
+        }
     }
     say!("{}", path.display());
     if !paths::find_programs("kind")
@@ -113,10 +148,18 @@ fn run(cli: &Cli) -> Result<()> {
     }
     match command {
         Command::Version if is_quiet => say!("{}", version()),
-        Command::Version => say!("kind v{} (this is skiff, standing in for kind)", version()),
+        // ctlptl looks the second word up in a table of kind's releases.
+        Command::Version => say!(
+            "kind v{KIND_VERSION} (this is skiff {}, standing in for kind)",
+            env!("CARGO_PKG_VERSION")
+        ),
+        Command::Build(args::Build::NodeImage { release, image, .. }) => {
+            config::node_image::build(release, image)?;
+        }
         Command::Other(words) => bail!("skiff stands in for kind here, and has no command {:?}", words[0]),
         Command::Create(Create::Cluster(args)) => {
-            create(&base()?, args).context("failed to create cluster")?
+            let base = base()?;
+            docker::with_real_network(&base, || create(&base, args)).context("failed to create cluster")?
         }
         Command::Delete(Delete::Cluster { name, kubeconfig }) => {
             eprintln!("Deleting cluster {:?} ...", name.or_default());
@@ -134,11 +177,13 @@ fn run(cli: &Cli) -> Result<()> {
             list_nodes(&base()?, name.or_default(), *all_clusters)?
         }
         Command::Get(Get::Kubeconfig(args)) => {
-            let cluster = cluster_of_context(args)?;
-            say!("{}", kubeconfig::export_as(&cluster.paths, &cluster.context())?);
+            let (cluster, server) = cluster_of_context(args)?;
+            let text = kubeconfig::export_as(&cluster.paths, server.as_deref(), &cluster.context())?;
+            say!("{text}");
         }
         Command::Export(Export::Kubeconfig { context, kubeconfig }) => {
-            export_kubeconfig(&cluster_of_context(context)?, kubeconfig)?;
+            let (cluster, server) = cluster_of_context(context)?;
+            export_kubeconfig(&cluster, server.as_deref(), kubeconfig)?;
         }
         Command::Export(Export::Logs { name, dir }) => {
             logs::export(&Cluster::find(&base()?, name.or_default())?, dir.as_deref())?;
@@ -151,9 +196,10 @@ fn run(cli: &Cli) -> Result<()> {
 
 /// Returns the directories of the unnamed cluster, below which the named ones are.
 fn base() -> Result<Paths> {
-    // skiff starts its own processes by the name of its file, so they would all take kind's command line.
+    // skiff starts its own processes by the name of its file, so they would all take another command line.
+    let program = process::own_program();
     ensure!(
-        !is_kind(&process::own_program()),
+        !is_kind(&program) && !program.ends_with("docker") && !program.ends_with("podman"),
         "this is a copy of skiff: name it skiff, and create a symbolic link with `skiff kind link DIR`"
     );
     Ok(Invocation::parse(["skiff", "clusters"].map(Into::into))?
@@ -166,7 +212,7 @@ fn warn(text: &str) {
 }
 
 fn create(base: &Paths, args: &CreateArgs) -> Result<()> {
-    let plan = Plan::new(config::read(&args.config)?, args.name.given(), &args.image)?;
+    let plan = Plan::new(config::read(&args.config)?, args.name.given(), &args.image, base)?;
     let cluster = Cluster::new(base, &plan.name)?;
     args.kubeconfig.target(&cluster.paths)?;
     let locked = cluster.lock()?;
@@ -191,27 +237,30 @@ fn start(locked: &LockedCluster, plan: &Plan, args: &CreateArgs) -> Result<()> {
             fs::create_dir_all(&mount.source).with_context(|| format!("create {:?}", mount.source))?;
         }
     }
+    plan.create_files()?;
     let timeout = format!("--timeout={}", args.wait.as_secs().max(MIN_WAIT_SECONDS));
     locked.run(&[vec!["up".to_owned(), timeout], plan.arguments()].concat())?;
-    export_kubeconfig(&locked.cluster, &args.kubeconfig)?;
+    locked.cluster.write_version(plan.version)?;
+    export_kubeconfig(&locked.cluster, None, &args.kubeconfig)?;
     locked.finish()
 }
 
-fn export_kubeconfig(cluster: &Cluster, files: &Kubeconfig) -> Result<()> {
+fn export_kubeconfig(cluster: &Cluster, server: Option<&str>, files: &Kubeconfig) -> Result<()> {
     let file = files.target(&cluster.paths)?;
-    kubeconfig::merge_and_select(&cluster.paths, &cluster.context(), &file)?;
+    kubeconfig::merge_and_select(&cluster.paths, server, &cluster.context(), &file)?;
     eprintln!("Set kubectl context to {:?}", cluster.context());
     Ok(())
 }
 
-fn cluster_of_context(args: &ContextArgs) -> Result<Cluster> {
-    ensure!(
-        args.internal != Some(true),
-        "--internal asks for an address in Docker's network, and skiff's nodes are not containers"
-    );
+/// Returns the cluster, and with `--internal` the URL of its API in the network `kind`.
+fn cluster_of_context(args: &ContextArgs) -> Result<(Cluster, Option<String>)> {
     let cluster = Cluster::find(&base()?, args.name.or_default())?;
     warn_if_stopped(&cluster);
-    Ok(cluster)
+    let server = match args.internal {
+        Some(true) => Some(topology::network::internal_url(&cluster.paths)?),
+        _ => None,
+    };
+    Ok((cluster, server))
 }
 
 /// Says how to start a cluster that is stopped, as after a reboot.
@@ -319,7 +368,7 @@ fn cluster_to_load(args: &LoadArgs) -> Result<Cluster> {
 
 fn load_images(args: &LoadArgs) -> Result<()> {
     let cluster = cluster_to_load(args)?;
-    let is_installed = |program| !paths::find_programs(program).is_empty();
+    let is_installed = |program| paths::find_real_program(program).is_some();
     let engine = match !is_installed("docker") && is_installed("podman") {
         true => "podman",
         false => "docker",

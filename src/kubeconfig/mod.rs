@@ -62,22 +62,30 @@ pub fn export(paths: &Paths, server: Option<&str>) -> Result<String> {
 
 /// Merges the result of [`export`] into the user's kubeconfig, as the context `name`.
 pub fn merge_as(paths: &Paths, server: Option<&str>, name: &str) -> Result<()> {
-    let address = match server {
+    merge::run(paths, &export(paths, server)?, name, address_of(server))
+}
+
+fn address_of(server: Option<&str>) -> merge::Address {
+    match server {
         Some(_) => merge::Address::Pinned,
         None => merge::Address::Default,
-    };
-    merge::run(paths, &export(paths, server)?, name, address)
+    }
 }
 
 /// Merges the result of [`export`] into `file` as the context `name`, and makes that the current one.
-pub fn merge_and_select(paths: &Paths, name: &str, file: &std::path::Path) -> Result<()> {
-    let entries = merge::entries_for(paths, &export(paths, None)?, name, merge::Address::Default)?;
+pub fn merge_and_select(
+    paths: &Paths,
+    server: Option<&str>,
+    name: &str,
+    file: &std::path::Path,
+) -> Result<()> {
+    let entries = merge::entries_for(paths, &export(paths, server)?, name, address_of(server))?;
     merge::write(file, &entries, merge::Select::Always).map(drop)
 }
 
 /// Returns the file that [`merge_and_select`] would make of an empty one.
-pub fn export_as(paths: &Paths, name: &str) -> Result<String> {
-    let entries = merge::entries_for(paths, &export(paths, None)?, name, merge::Address::Default)?;
+pub fn export_as(paths: &Paths, server: Option<&str>, name: &str) -> Result<String> {
+    let entries = merge::entries_for(paths, &export(paths, server)?, name, address_of(server))?;
     Ok(merge::merge("", &entries, merge::Select::Always)?.text)
 }
 

@@ -107,12 +107,20 @@ pub fn ingress(settings: &Settings) -> IngressConfig {
 
 /// Returns the settings of a node's monitor.
 pub fn of_node(cluster: &Settings, layout: &Layout, id: NodeId) -> Result<Settings> {
-    let mut settings = cluster.clone();
+    let mut settings = match layout.profiles.get(&id) {
+        Some(profile) if !profile.settings.is_empty() => cluster.with(&profile.settings)?,
+        _ => cluster.clone(),
+    };
     let Settings { server, node, .. } = &mut settings;
     let address = Some(layout.address(id).into());
     let listen = std::mem::replace(&mut server.listen, Ipv4Addr::UNSPECIFIED.into());
     if !listen.is_unspecified() {
         server.tls_san.push(listen.to_string());
+    }
+    if layout.subnet.is_some() {
+        server
+            .tls_san
+            .extend([layout.name(id), layout.published_address(id).to_string()]);
     }
     server.advertise = address;
     node.node_ip = address;

@@ -22,24 +22,32 @@ use crate::{
     paths::Paths,
     process, server_state,
     settings::{FixedSettings, Settings},
-    topology::{Layout, Node, NodeId, State},
+    topology::{Layout, Node, NodeId, State, network},
 };
 
 /// The interval between looks at the members' roles, which cannot be watched, and at each monitor's report.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts the switch and all nodes, ends partitions, and waits until the nodes are ready. Returns the number
-/// of nodes. `settings` apply unless the cluster runs.
+/// of nodes. `settings` apply unless the cluster runs. `number` is that of a named cluster.
 pub fn up(
     cluster: &Paths,
     mut layout: Layout,
+    number: Option<u8>,
     fixed: &FixedSettings,
     settings: &Settings,
     timeout: Duration,
 ) -> Result<usize> {
-    if !Layout::exists(&cluster.data) {
+    let is_new = !Layout::exists(&cluster.data);
+    if is_new {
         layout.choose_range(fixed, &settings.node.resolv_conf());
         layout.api_port = settings.server.port;
+    }
+    let former_subnet = layout.subnet;
+    if !layout.profiles.is_empty() {
+        layout.subnet = number.map(network::subnet_of);
+    }
+    if is_new || layout.subnet != former_subnet {
         layout.save(cluster)?;
     }
     let running = State::load(cluster)?;
@@ -103,6 +111,9 @@ pub fn start(
     };
     switch::ensure(cluster, timeout)?;
     starter.state.apply(cluster)?;
+    if layout.subnet.is_some() {
+        network::announce(cluster)?;
+    }
     let is_ready = starter.run(nodes)?;
     add::finish(cluster, nodes)?;
     Ok(is_ready)

@@ -15,7 +15,7 @@ use crate::{
     paths::{Paths, names},
     process::{self, Process, SWITCH, SWITCH_MONITOR},
     settings::FixedSettings,
-    topology::{Layout, Node, State},
+    topology::{Layout, Node, State, network},
 };
 
 /// Starts the switch and its monitor unless both run this version, and waits until it serves. The state must
@@ -74,6 +74,7 @@ pub fn run(cluster: &Paths) -> Result<()> {
         kubeconfig: cluster.admin_kubeconfig(),
         context: skiff_control::pki::CLUSTER.into(),
         range: layout.range,
+        subnet: layout.subnet,
         cluster_cidr: fixed.cluster_cidr.v4,
         service_cidr: fixed.service_cidr.v4,
         egress: settings.node.egress.mode(),
@@ -87,12 +88,17 @@ pub fn run(cluster: &Paths) -> Result<()> {
             .node
             .loopback_address()
             .unwrap_or(Ipv4Addr::LOCALHOST.into()),
+        shares_loopback: layout.profiles.is_empty(),
         loopback_ports: settings.node.loopback_ports(),
         node_port_addresses: settings.node.node_port_address,
         processes: processes.flatten().collect(),
         agent_dirs: nodes.iter().map(|node| node.paths.run.join("agent")).collect(),
     };
-    lan::run(config, &|| Ok(state()?.topology), &|stage| match stage {
+    let load = || match layout.subnet {
+        Some(_) => Ok((state()?.topology, network::directory(cluster)?)),
+        None => Ok((state()?.topology, lan::Directory::default())),
+    };
+    lan::run(config, &load, &|stage| match stage {
         Stage::Running => Ok(notify::ready()?),
         Stage::Retired => retired::record_current(&cluster.run, SWITCH),
         Stage::Alone => {

@@ -58,6 +58,10 @@ impl Slot {
         is_free.then_some(Reservation { slot: self, _socket })
     }
 
+    pub fn number(self) -> u8 {
+        self.0
+    }
+
     fn api_port(self) -> u16 {
         FIRST_PORT + u16::from(self.0) * 10
     }

@@ -56,6 +56,11 @@ pub struct Start {
 }
 
 impl Start {
+    /// Returns the number of a named cluster, which no other running cluster of the machine has.
+    pub fn cluster_number(&self) -> Option<u8> {
+        self.assignment.slots.slot.map(super::slot::Slot::number)
+    }
+
     /// Merges the given settings with the record, and refuses those that contradict each other or cannot be
     /// honoured. Writes nothing.
     pub fn resolve(

@@ -90,6 +90,9 @@ pub struct Layout {
     pub members: BTreeMap<NodeId, Member>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub profiles: BTreeMap<NodeId, Profile>,
+    /// The cluster's part of the [network `kind`](super::network), which only one with profiles has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subnet: Option<Ipv4Net>,
     /// The node that was added last.
     newest: NodeId,
 }
@@ -128,8 +131,11 @@ impl Layout {
         if Self::exists(&cluster.data) {
             let layout = Self::load(cluster)?;
             // A first start that was interrupted is repeated with the same profiles.
+            let mut pairs = size.profile.iter().zip(layout.profiles.values());
+            let is_repeated = size.profile.len() == layout.profiles.len()
+                && pairs.all(|(given, stored)| given.has_become(stored));
             ensure!(
-                size.profile.is_empty() || size.profile.iter().eq(layout.profiles.values()),
+                size.profile.is_empty() || is_repeated,
                 "only a new cluster takes --profile"
             );
             let nodes = layout.members.len();
@@ -173,12 +179,14 @@ impl Layout {
             cluster.data.join(DIR)
         );
         Node::new(cluster, NodeId::LAST).paths.check_run_dir_length()?;
+        let profiles = Profile::with_free_ports(&size.profile)?;
         let member = |number| (NodeId(number), Member::new(number <= servers));
         Ok(Some(Self {
             range: RANGES[0],
             api_port: API_PORT,
             members: (1..=nodes).map(member).collect(),
-            profiles: (1..=nodes).map(NodeId).zip(size.profile.clone()).collect(),
+            profiles: (1..=nodes).map(NodeId).zip(profiles).collect(),
+            subnet: None,
             newest: NodeId(nodes),
         }))
     }
@@ -250,5 +258,18 @@ impl Layout {
 
     pub fn address(&self, id: NodeId) -> Ipv4Addr {
         lan::address(self.range, id.0)
+    }
+
+    /// Returns the two ranges of a cluster in the network `kind`.
+    pub fn aliases(&self) -> Option<lan::Aliases> {
+        Some(lan::Aliases {
+            published: self.subnet?,
+            real: self.range,
+        })
+    }
+
+    /// Returns the address that a node's Node publishes.
+    pub fn published_address(&self, id: NodeId) -> Ipv4Addr {
+        lan::address(self.subnet.unwrap_or(self.range), id.0)
     }
 }

@@ -5,6 +5,7 @@
 //! `local_nodes` changes both.
 
 mod layout;
+pub mod network;
 mod node;
 mod profile;
 mod state;
@@ -33,6 +34,15 @@ pub fn profile_of(node: &Paths) -> Result<Option<Profile>> {
         return Ok(None);
     };
     Ok(Layout::read(cluster)?.profiles.remove(&id))
+}
+
+/// Returns whether the node with these directories belongs to a kind cluster. A node that was added to one
+/// later does, although it has no profile.
+pub fn is_of_kind(node: &Paths) -> Result<bool> {
+    match node::locate(&node.data) {
+        Some((_, cluster)) => Ok(!Layout::read(cluster)?.profiles.is_empty()),
+        None => Ok(false),
+    }
 }
 
 /// Returns the first node that has an agent and is not cut off; `None` in a cluster of one node.

@@ -163,10 +163,13 @@ pub fn attachment(node: &Paths) -> Option<Attachment> {
         _ => node.run.parent()?,
     };
     // No node starts without a readable layout, and the commands that stop one need no host name.
-    let host_name = Layout::read(cluster).map_or(id.to_string(), |layout| layout.name(id));
+    let layout = Layout::read(cluster);
+    let host_name = layout.as_ref().map_or(id.to_string(), |layout| layout.name(id));
     Some(Attachment {
         socket: run.join(names::SWITCH_SOCKET),
         number: id.0,
         host_name,
+        aliases: layout.as_ref().ok().and_then(Layout::aliases),
+        has_own_loopback: layout.is_ok_and(|layout| !layout.profiles.is_empty()),
     })
 }

@@ -50,6 +50,8 @@ pub struct Config {
     /// The address that the node publishes, which the machine need not have; `None`: the source address of
     /// the route to the API server.
     pub node_ip: Option<IpAddr>,
+    /// The address that the Node's status shows in place of `node_ip`. Only other programs use it.
+    pub alias: Option<IpAddr>,
     /// Whether the node also needs an IPv6 address.
     pub is_dual_stack: bool,
     /// The loopback port that leads to a healthy API server; `None`: the previous one, or a free one.
@@ -180,6 +182,14 @@ impl NodeContext {
     /// NAT: the machine then does not have it, so it must be neither bound nor dialled here.
     pub fn published_ip(&self) -> IpAddr {
         self.config.node_ip.unwrap_or_else(|| self.host_ip())
+    }
+
+    /// Returns the form in which the Node's status shows an address of the node.
+    pub fn shown_ip(&self, ip: IpAddr) -> IpAddr {
+        match self.config.alias {
+            Some(alias) if self.config.node_ip == Some(ip) => alias,
+            _ => ip,
+        }
     }
 
     /// Returns the node's current primary local address.

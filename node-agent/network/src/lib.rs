@@ -14,6 +14,7 @@
 mod added_ranges;
 mod address;
 mod address_changes;
+pub mod aliases;
 mod announce;
 mod earlier_releases;
 mod egress;
@@ -447,7 +448,11 @@ impl PodNetwork {
         let builder = self.builders.namespace(pod_uid, again);
         let wire = self.peer_network.wire();
         let both = self.config.pod_cidr.pair(address);
-        pod::connect(&self.node, self.node_address, &builder, both, wire, own_sysctls).await?;
+        let extras = pod::Extras {
+            own_sysctls,
+            has_aliases: self.config.machine.has_aliases,
+        };
+        pod::connect(&self.node, self.node_address, &builder, both, wire, extras).await?;
         let pod = self.dialers.namespace(pod_uid, netns);
         let routes = builder.run(PodRoutes::open).await;
         let attached = AttachedPod {

@@ -15,14 +15,14 @@ use netlink_packet_route::address::AddressScope;
 use skiff_netns_proxy::netns::Namespace;
 
 use crate::{
-    GATEWAY, GATEWAY_V6, PodAddress, earlier_releases,
+    GATEWAY, GATEWAY_V6, PodAddress, aliases, earlier_releases,
     link::{self, Interface, LOOPBACK, Route, Segments},
     netlink::{Refused, Request},
     nftables::Family,
 };
 
 /// The pod's interface, as pods know it.
-const INTERFACE: &str = "eth0";
+pub(crate) const INTERFACE: &str = "eth0";
 
 /// The alias of the node's end until the pod's end is set up.
 const CONNECTING: &str = "connecting";
@@ -34,6 +34,14 @@ pub struct OwnSysctls {
     pub already_set: Vec<String>,
     /// The sysctls to set once the pod's interface exists, with their values.
     pub of_interfaces: Vec<(String, String)>,
+}
+
+/// The parts of a namespace's set-up that not every pod has.
+#[derive(Default)]
+pub(crate) struct Extras {
+    pub own_sysctls: OwnSysctls,
+    /// Whether the pod reaches [`aliases::SUBNET`].
+    pub has_aliases: bool,
 }
 
 /// The settings of pods' interfaces. They change when other nodes come and go.
@@ -58,8 +66,9 @@ pub(crate) async fn connect(
     pod: &Arc<Namespace>,
     address: PodAddress,
     wire: LinkSettings,
-    own_sysctls: OwnSysctls,
+    extras: Extras,
 ) -> Result<(), Refused> {
+    let own_sysctls = extras.own_sysctls;
     let name = veth_name(address.v4);
     let run = Refused::of("enter a namespace");
     let id = pod.id().map_err(Refused::of("identify the pod's namespace"))?;
@@ -78,6 +87,11 @@ pub(crate) async fn connect(
             .await
             .map_err(&run)??;
         create(node, node_address, pod, address, wire).await?;
+        if extras.has_aliases {
+            pod.run(move || aliases::install_in_pod(address.v4))
+                .await
+                .map_err(&run)??;
+        }
         for (name, value) in own_sysctls.of_interfaces {
             let written = pod.run(move || link::sysctl(&name, &value)).await;
             written

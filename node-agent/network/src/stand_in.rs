@@ -63,7 +63,7 @@ impl PodNetwork {
                 &namespace,
                 own,
                 self.peer_network.wire(),
-                pod::OwnSysctls::default(),
+                pod::Extras::default(),
             )
             .await?;
             // The link settings may have changed while the stand-in was being connected.

@@ -6,12 +6,15 @@ use std::{
     time::Duration,
 };
 
+use anyhow::{Context as _, Result};
 use futures::FutureExt as _;
 use skiff_netns_proxy::{
     accept::{SpareDescriptor, accept_all},
     netns::Namespace,
     relay::{ByteCounts, abort, relay},
+    succession::{Task, sockets},
 };
+use skiff_pod_network::lan::Lan;
 use skiff_socket::budget::{DESCRIPTORS, Holder, Pool};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -31,9 +34,30 @@ pub(super) struct Server {
 /// The servers, in the order of preference.
 type Servers = watch::Receiver<Vec<Server>>;
 
+/// A listener of the machine that leads to one server, until it is dropped.
+pub(super) struct Published {
+    _task: Task,
+    _server: watch::Sender<Vec<Server>>,
+}
+
+/// Serves the API at the published address of a kind cluster's control plane.
+pub(super) async fn publish(lan: &Lan, at: Ipv4Addr, server: Server) -> Result<Published> {
+    let address = SocketAddr::from((at, super::PUBLISHED_API_PORT));
+    let listener = sockets::tcp_listener(&lan.machine(), address).await;
+    let listener = listener.with_context(|| {
+        format!("the kubeconfig of --internal works only within this cluster: listen on {address}")
+    })?;
+    let (sender, servers) = watch::channel(vec![server]);
+    Ok(Published {
+        _task: Task::serve(serve(listener, lan.router(), servers)),
+        _server: sender,
+    })
+}
+
 pub(super) async fn serve(listener: TcpListener, router: Arc<Namespace>, servers: Servers) {
     let accept = |client: TcpStream, from: SocketAddr| {
-        let is_local = from.ip().to_canonical().is_loopback();
+        // The pods of other kind clusters have the gateway's address while the machine is offline.
+        let is_local = from.ip().to_canonical().is_loopback() && from.ip() != super::MACHINE;
         // Local and remote clients use separate pools, so that a flood from the network locks out neither the
         // user nor other machines.
         let (pool, holder) = match is_local {

@@ -64,6 +64,10 @@ pub struct Attachment {
     pub number: u8,
     /// The host name of the node's processes.
     pub host_name: String,
+    /// The two addresses of each node, if the cluster is in the network `kind`.
+    pub aliases: Option<super::Aliases>,
+    /// Whether the node's loopback is closed to the machine's, as that of a kind node is.
+    pub has_own_loopback: bool,
 }
 
 impl Attachment {
@@ -73,32 +77,67 @@ impl Attachment {
     /// # Errors
     /// After an error the process may be in some of the namespaces, and should exit.
     pub fn enter(&self) -> Result<(), SwitchError> {
+        self.enter_all_but_network()?.enter()
+    }
+
+    /// Like [`Self::enter`], but the process still has one thread afterwards, and the machine's network.
+    pub(crate) fn enter_all_but_network(&self) -> Result<NodeNetwork, SwitchError> {
         let (switch, report) = ask(&self.socket)?;
         let &(descriptor, inode) = report
             .namespaces
             .get(&self.number)
             .ok_or(SwitchError::Disconnected)?;
-        let open_network = || {
-            let file = File::open(format!("/proc/{switch}/fd/{descriptor}"))?;
-            if file.metadata()?.ino() != inode {
-                return Err(io::Error::from(io::ErrorKind::NotFound));
-            }
-            Ok(file)
-        };
-        let enter = || -> io::Result<()> {
-            let network = open_network()?;
+        let enter = || -> io::Result<NodeNetwork> {
+            let path = PathBuf::from(format!("/proc/{switch}/fd/{descriptor}"));
+            let namespace = open_namespace(&path, inode)?;
             if !geteuid().is_root() {
                 let user = File::open(format!("/proc/{switch}/ns/user"))?;
                 setns(user, CloneFlags::CLONE_NEWUSER)?;
             }
-            setns(network, CloneFlags::CLONE_NEWNET)?;
             unshare(CloneFlags::CLONE_NEWUTS)?;
             sethostname(&self.host_name)?;
-            // The next switch finds the namespaces through this process, if it was inside before this switch
-            // exited.
             nix::sys::prctl::set_dumpable(true)?;
-            open_network().map(drop)
+            Ok(NodeNetwork {
+                namespace,
+                path,
+                inode,
+                has_own_loopback: self.has_own_loopback,
+            })
         };
         enter().map_err(SwitchError::Enter)
     }
+}
+
+/// The network namespace of a node, which the process has yet to enter.
+pub(crate) struct NodeNetwork {
+    pub namespace: File,
+    /// The switch's descriptor of the namespace.
+    path: PathBuf,
+    inode: u64,
+    has_own_loopback: bool,
+}
+
+impl NodeNetwork {
+    /// Moves the calling process, which must have one thread, into the namespace. If the node has its own
+    /// loopback, a second thread stays on the machine.
+    pub fn enter(self) -> Result<(), SwitchError> {
+        let enter = || {
+            if self.has_own_loopback {
+                super::machine_thread::start()?;
+            }
+            setns(&self.namespace, CloneFlags::CLONE_NEWNET)?;
+            // The next switch finds the namespaces through this process, if it was inside before this switch
+            // exited.
+            open_namespace(&self.path, self.inode).map(drop)
+        };
+        enter().map_err(SwitchError::Enter)
+    }
+}
+
+fn open_namespace(path: &Path, inode: u64) -> io::Result<File> {
+    let file = File::open(path)?;
+    if file.metadata()?.ino() != inode {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    Ok(file)
 }

@@ -1,11 +1,18 @@
 //! Follows the Services and Ingresses that need ports on the machine.
 
-use std::{convert::Infallible, pin::pin, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use anyhow::Result;
 use futures::TryStreamExt as _;
 use k8s_openapi::api::{
     core::v1::{Service, ServicePort},
+    discovery::v1::EndpointSlice,
     networking::v1::Ingress,
 };
 use kube::{
@@ -21,7 +28,7 @@ use skiff_traffic::Problems;
 use tokio::{sync::watch, time::sleep};
 use tracing::debug;
 
-use super::SwitchConfig;
+use super::{SwitchConfig, balancers};
 
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -34,6 +41,9 @@ pub(super) struct Demand {
     /// The Service that lists the ports of all Gateways.
     pub gateway_marker: Option<Arc<Service>>,
     pub ingresses: Vec<Arc<Ingress>>,
+    /// In a kind cluster, the nodes with an endpoint of each [local](balancers::is_local) load balancer, by
+    /// its UID.
+    pub endpoint_nodes: BTreeMap<Option<String>, BTreeSet<String>>,
 }
 
 impl Demand {
@@ -49,6 +59,13 @@ impl Demand {
         });
         services.sort_by_key(|service| (service.namespace(), service.name_any()));
         self.exposed = services;
+    }
+
+    fn set_endpoint_nodes(&mut self, slices: &[Arc<EndpointSlice>]) {
+        let local = self.exposed.iter().filter(|service| balancers::is_local(service));
+        self.endpoint_nodes = local
+            .map(|service| (service.uid(), balancers::endpoint_nodes(service, slices)))
+            .collect();
     }
 }
 
@@ -84,6 +101,11 @@ async fn watch_objects(
     let (services, writer) = reflector::store::<Service>();
     let mut service_events =
         pin!(items::watch(Api::all(client.clone()), watcher::Config::default()).reflect(writer));
+    let (slices, writer) = reflector::store::<EndpointSlice>();
+    let mut slice_events =
+        pin!(items::watch(Api::all(client.clone()), watcher::Config::default()).reflect(writer));
+    // The watch of EndpointSlices starts when it is first polled.
+    let mut needs_slices = false;
     let (ingresses, writer) = reflector::store::<Ingress>();
     let mut ingress_events = pin!(items::watch(Api::all(client), watcher::Config::default()).reflect(writer));
     let mut next = Demand::default();
@@ -96,6 +118,13 @@ async fn watch_objects(
             event = service_events.try_next() => if is_complete(event?) {
                 has_services = true;
                 next.set_services(services.state());
+                needs_slices |= config.subnet.is_some() && next.exposed.iter().any(|one| balancers::is_local(one));
+                if needs_slices {
+                    next.set_endpoint_nodes(&slices.state());
+                }
+            },
+            event = slice_events.try_next(), if needs_slices => if is_complete(event?) {
+                next.set_endpoint_nodes(&slices.state());
             },
             event = ingress_events.try_next() => if is_complete(event?) {
                 has_ingresses = true;
@@ -114,6 +143,15 @@ fn is_complete<K>(event: Option<watcher::Event<K>>) -> bool {
     !matches!(event, Some(watcher::Event::Init | watcher::Event::InitApply(_)))
 }
 
+/// Returns the protocol of a port; `None` for one that is not served.
+pub(super) fn protocol_of(port: &ServicePort) -> Option<Protocol> {
+    match port.protocol.as_deref() {
+        None | Some("TCP") => Some(Protocol::Tcp),
+        Some("UDP") => Some(Protocol::Udp),
+        Some(_) => None,
+    }
+}
+
 /// Returns the TCP and UDP ports of a Service, with the `number` of each.
 pub(super) fn ports_of(
     service: &Service,
@@ -121,11 +159,7 @@ pub(super) fn ports_of(
 ) -> impl Iterator<Item = (Protocol, u16)> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     ports.filter_map(move |port| {
-        let protocol = match port.protocol.as_deref() {
-            None | Some("TCP") => Protocol::Tcp,
-            Some("UDP") => Protocol::Udp,
-            Some(_) => return None,
-        };
+        let protocol = protocol_of(port)?;
         let number = u16::try_from(number(port)?).ok()?;
         (number != 0).then_some((protocol, number))
     })

@@ -8,9 +8,14 @@
 //! ```
 
 mod api;
+mod balancers;
 mod client;
 mod demand;
+mod directory;
+mod forwarder;
+mod machine_thread;
 mod ports;
+mod publications;
 mod resolvers;
 mod switch;
 mod topology;
@@ -18,10 +23,12 @@ mod topology;
 use std::{collections::BTreeMap, os::fd::RawFd};
 
 use serde::{Deserialize, Serialize};
+pub use skiff_pod_network::aliases::{Aliases, MACHINE, SUBNET};
 
 pub use self::{
     client::{Attachment, SwitchError, sync},
-    ports::MappedPort,
+    directory::{Container, Directory, OwnNode, PUBLISHED_API_PORT},
+    publications::MappedPort,
     switch::{SwitchConfig, run},
     topology::{Host, Topology, address},
 };

@@ -4,66 +4,31 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
-    net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4},
+    net::{IpAddr, Ipv4Addr},
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use anyhow::Result;
 use k8s_openapi::api::{core::v1::Service, networking::v1::Ingress};
-use kube::ResourceExt as _;
-use skiff_netns_proxy::{
-    self as proxy, Backend, Dialer, Handover, Protocol, Proxy, netns::Namespace, succession::Loading,
-};
-use skiff_protocol::gateway::SERVICE_ANNOTATION;
+use skiff_netns_proxy::{self as proxy, Dialer, Handover, Proxy, netns::Namespace, succession::Loading};
 use skiff_traffic::{
     Finder, Problem, Problems, listen_cause, owner_of,
-    ports::{self, Claim, Greeting, Policy, Ports, Role},
+    ports::{self, Claim, Policy, Ports},
 };
 use tokio::{sync::watch, time::sleep};
 
 use super::{
-    SwitchConfig,
-    demand::{self, Demand, ports_of},
+    Directory, SwitchConfig,
+    balancers::Nodes,
+    demand::{self, Demand},
+    forwarder::Routes,
+    publications::{Owner, Publication, balancers, of_network, publications},
 };
 
 /// The delay before ports that are taken are tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 const FINDER: Finder = Finder::Shared("skiff-switch");
-
-type Numbers = BTreeSet<(Protocol, u16)>;
-
-/// A port of the machine that leads to a port of one node, whatever listens there.
-#[derive(Clone, Copy, Debug)]
-pub struct MappedPort {
-    /// The protocol of both ports.
-    pub protocol: Protocol,
-    /// The machine's address and port.
-    pub listen: SocketAddr,
-    /// The node's address and port.
-    pub target: SocketAddrV4,
-}
-
-impl MappedPort {
-    /// Whether this port leaves no room for a node port at `addresses`, where none stands for all.
-    fn displaces(&self, number: (Protocol, u16), addresses: &[IpAddr]) -> bool {
-        let ip = self.listen.ip();
-        let overlaps = |other: &IpAddr| other.is_unspecified() || *other == ip;
-        (self.protocol, self.listen.port()) == number
-            && (ip.is_unspecified() || addresses.is_empty() || addresses.iter().any(overlaps))
-    }
-
-    /// Returns the proxy's service, which has no backend unless its node is one of `nodes`.
-    fn service(&self, name: &str, nodes: &[Ipv4Addr]) -> proxy::Service {
-        let number = (self.protocol, self.target.port());
-        let node = Vec::from_iter(nodes.iter().copied().filter(|node| node == self.target.ip()));
-        let mut service = service(name, &[self.listen.ip()], [number].into(), &node);
-        for port in &mut service.ports {
-            port.node_port = Some(self.listen.port());
-        }
-        service
-    }
-}
 
 struct RouterDialer(Arc<Namespace>);
 
@@ -79,22 +44,10 @@ pub(super) struct Publisher {
     pub router: Arc<Namespace>,
     pub machine: Arc<Namespace>,
     pub nodes: watch::Receiver<Vec<Ipv4Addr>>,
+    pub directory: watch::Receiver<Directory>,
+    /// `None` unless the cluster is in the network `kind`.
+    pub routes: Option<Arc<Routes>>,
     pub errors: watch::Sender<Vec<String>>,
-}
-
-/// A service of the proxy, and the objects that lack something if it cannot listen.
-struct Publication<'a> {
-    service: proxy::Service,
-    role: Role,
-    owner: Owner<'a>,
-}
-
-enum Owner<'a> {
-    /// A Service, with the type whose ports these are: `NodePort` or `LoadBalancer`.
-    Service(&'static str, &'a Service),
-    Ingresses,
-    /// The cluster's layout, which has the mapped ports.
-    Layout,
 }
 
 impl Publisher {
@@ -134,7 +87,24 @@ impl Publisher {
         loop {
             let current = demand.borrow_and_update().clone();
             let nodes = self.nodes.borrow_and_update().clone();
-            let wanted = publications(&self.config, &current, &nodes);
+            let mut wanted = publications(&self.config, &current, &nodes);
+            if let Some(routes) = &self.routes {
+                let directory = self.directory.borrow_and_update().clone();
+                let nodes = Nodes {
+                    aliases: routes.aliases,
+                    directory: &directory,
+                    serving: &nodes,
+                };
+                let balancers = balancers(&current, &nodes);
+                wanted.extend(of_network(&self.config, &current, &nodes, &balancers));
+                let faults = balancers.iter().flat_map(|(service, balancer)| {
+                    let problem = |fault: &String| Problem::of(*service, "FailedToListen", fault.clone());
+                    balancer.faults.iter().map(problem)
+                });
+                problems.set::<Service>("balancers", FINDER, Vec::from_iter(faults));
+                let balancers = balancers.into_iter().map(|(_, balancer)| balancer);
+                routes.balancers.send_replace(balancers.collect());
+            }
             let names: BTreeSet<_> = wanted.iter().map(|one| one.service.name.clone()).collect();
             // Services are removed first, because a port may move from one to another.
             for name in published.difference(&names) {
@@ -152,6 +122,7 @@ impl Publisher {
             tokio::select! {
                 changed = demand.changed() => changed?,
                 changed = self.nodes.changed() => changed?,
+                changed = self.directory.changed() => changed?,
                 () = sleep(RETRY_DELAY), if !is_complete => {}
             }
         }
@@ -181,6 +152,10 @@ impl Publisher {
             match owner {
                 Owner::Service(kind, service) => {
                     errors.push(format!("{kind}: {failure}"));
+                    of_services.push(Problem::of(service, "FailedToListen", message));
+                }
+                Owner::Balancer(service) => {
+                    let message = format!("{message}; the cluster's pods still reach that port");
                     of_services.push(Problem::of(service, "FailedToListen", message));
                 }
                 Owner::Layout => errors.push(format!("mapped port: {failure}")),
@@ -219,117 +194,4 @@ fn claim(ports: &Ports, wanted: &[Publication<'_>], published: &BTreeSet<String>
     }
     // Every service is set in each round, so the switch has no use for this list.
     ports.take_affected();
-}
-
-/// Returns the proxy's services.
-fn publications<'a>(config: &SwitchConfig, demand: &'a Demand, nodes: &[Ipv4Addr]) -> Vec<Publication<'a>> {
-    let ingress = [config.ingress.http_port, config.ingress.https_port]
-        .into_iter()
-        .flatten();
-    let ingress = ingress
-        .filter(|_| !demand.ingresses.is_empty())
-        .map(|port| (Protocol::Tcp, port));
-    let gateways = demand
-        .gateway_marker
-        .iter()
-        .flat_map(|service| ports_of(service, |port| Some(port.port)));
-    let mut all = vec![Publication {
-        service: service(
-            "Ingress",
-            config.ingress.address.as_slice(),
-            ingress.chain(gateways).collect(),
-            nodes,
-        ),
-        // The switch passes these ports on as they are, whether they are the Ingress's or a Gateway's.
-        role: Role::Ingress(Greeting::Opaque),
-        owner: Owner::Ingresses,
-    }];
-    for (index, mapped) in config.mapped_ports.iter().enumerate() {
-        all.push(Publication {
-            service: mapped.service(&format!("mapped-port-{index}"), nodes),
-            role: Role::HostPort,
-            owner: Owner::Layout,
-        });
-    }
-    let name = |object: &Service, suffix| {
-        format!(
-            "{}/{}:{suffix}",
-            object.namespace().unwrap_or_default(),
-            object.name_any()
-        )
-    };
-    for object in &demand.exposed {
-        let mut ports: Numbers = ports_of(object, |port| port.node_port).collect();
-        for mapped in &config.mapped_ports {
-            ports.retain(|number| !mapped.displaces(*number, &config.node_port_addresses));
-        }
-        all.push(Publication {
-            service: service(
-                &name(object, "node-ports"),
-                &config.node_port_addresses,
-                ports,
-                nodes,
-            ),
-            role: Role::NodePort,
-            owner: Owner::Service("NodePort", object),
-        });
-    }
-    for object in demand.exposed.iter().filter(|object| is_balancer(object)) {
-        let shown = balancer_nodes(object, nodes);
-        let mut add = |suffix, address: IpAddr, role| {
-            let ports = ports_of(object, |port| Some(port.port)).collect();
-            let service = service(&name(object, suffix), &[address], ports, &shown);
-            let owner = Owner::Service("LoadBalancer", object);
-            all.push(Publication { service, role, owner });
-        };
-        add("load-balancer", config.balancer_address, Role::Balancer);
-        if config.balancer_address != Ipv4Addr::LOCALHOST {
-            add("localhost", Ipv4Addr::LOCALHOST.into(), Role::Spare);
-        }
-    }
-    all
-}
-
-/// Whether a Service is a load balancer. The ports of a Gateway's Service are opened with the Ingress's.
-fn is_balancer(service: &Service) -> bool {
-    let kind = service.spec.as_ref().and_then(|spec| spec.type_.as_deref());
-    kind == Some("LoadBalancer") && !service.annotations().contains_key(SERVICE_ANNOTATION)
-}
-
-/// Returns those of `nodes` whose addresses a load balancer shows.
-fn balancer_nodes(service: &Service, nodes: &[Ipv4Addr]) -> Vec<Ipv4Addr> {
-    let balancer = service
-        .status
-        .as_ref()
-        .and_then(|status| status.load_balancer.as_ref());
-    let shown = balancer
-        .into_iter()
-        .flat_map(|balancer| balancer.ingress.iter().flatten());
-    let shown = shown.filter_map(|ingress| ingress.ip.as_ref()?.parse().ok());
-    shown.filter(|ip| nodes.contains(ip)).collect()
-}
-
-fn service(name: &str, addresses: &[IpAddr], ports: Numbers, nodes: &[Ipv4Addr]) -> proxy::Service {
-    let port = |(protocol, port)| {
-        let backend = |node: &Ipv4Addr| Backend {
-            address: (*node, port).into(),
-            terminating: false,
-        };
-        proxy::Port {
-            name: String::new(),
-            protocol,
-            port,
-            node_port: Some(port),
-            backends: nodes.iter().map(backend).collect(),
-        }
-    };
-    proxy::Service {
-        name: name.to_owned(),
-        addresses: Vec::new(),
-        ports: ports.into_iter().map(port).collect(),
-        affinity: None,
-        host_addresses: addresses.to_vec(),
-        external: Vec::new(),
-        clients: None,
-    }
 }

@@ -1,9 +1,12 @@
 //! Answers DNS queries in a node at the loopback addresses of the machine's `resolv.conf`, such as
 //! 127.0.0.53, so that the file works there. The same goes for the file of `--resolv-conf`.
+//!
+//! In a kind cluster these servers also know the names of the network. The router then has such servers too,
+//! which get the queries for the files' other addresses.
 
 use std::{
     collections::{BTreeMap, HashMap, hash_map::Entry},
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -16,9 +19,12 @@ use skiff_netns_proxy::{
 use skiff_traffic::ResolvConf;
 
 /// The first of the addresses at which no machine is expected to have a name server.
-const SPARE_LOOPBACK: Ipv4Addr = Ipv4Addr::new(127, 243, 0, 53);
+const SPARE_LOOPBACK: Ipv4Addr = Ipv4Addr::new(127, 242, 0, 53);
 
-/// Loopback addresses, each with the file whose name servers get its queries.
+/// The address of each name that is not looked up on the machine.
+pub(super) type Records = BTreeMap<String, IpAddr>;
+
+/// Addresses of name servers, each with the file whose name servers get its queries.
 type Addresses = BTreeMap<SocketAddr, PathBuf>;
 
 /// The listeners in one node.
@@ -28,6 +34,7 @@ pub(super) struct Resolvers {
     /// The server of each file, which starts with the file's first loopback address.
     servers: HashMap<PathBuf, Dns>,
     listening: Addresses,
+    records: Records,
     /// The error of an address that the last call of [`Resolvers::follow`] could not listen on.
     pub error: Option<anyhow::Error>,
 }
@@ -39,26 +46,29 @@ impl Resolvers {
             machine,
             servers: HashMap::new(),
             listening: Addresses::new(),
+            records: Records::new(),
             error: None,
         }
     }
 
-    /// Returns the loopback addresses that the machine's file and that of the nodes list now. An address in
-    /// both follows the machine's.
+    /// Returns the addresses that the machine's file and that of the nodes list now. An address in both
+    /// follows the machine's.
     pub fn wanted(of_nodes: &ResolvConf) -> Addresses {
         let own = Some(of_nodes).filter(|file| **file != ResolvConf::Host);
         let mut wanted = Addresses::new();
         for file in own.into_iter().chain([&ResolvConf::Host]) {
-            let loopback = file
-                .name_servers()
-                .into_iter()
-                .filter(|server| server.ip().is_loopback());
-            wanted.extend(loopback.map(|server| (server, file.path().to_owned())));
+            let servers = file.name_servers().into_iter();
+            wanted.extend(servers.map(|server| (server, file.path().to_owned())));
         }
         wanted
     }
 
-    /// Listens at the `wanted` addresses, and at no others.
+    pub fn set_records(&mut self, records: &Records) {
+        self.records.clone_from(records);
+        self.servers.values().for_each(|dns| set_records(dns, records));
+    }
+
+    /// Listens at those of the `wanted` addresses that are on loopback, and at no others.
     pub async fn follow(&mut self, wanted: &Addresses) {
         for (address, file) in self
             .listening
@@ -70,7 +80,7 @@ impl Resolvers {
         }
         self.error = None;
         for (address, file) in wanted {
-            if self.listening.get(address) == Some(file) {
+            if !address.ip().is_loopback() || self.listening.get(address) == Some(file) {
                 continue;
             }
             let listened = self.listen(*address, file).await;
@@ -96,21 +106,79 @@ impl Resolvers {
         let dns = match self.servers.entry(file.to_owned()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(place) => {
-                let config = dns::Config {
-                    // This DNS server has no records of its own.
-                    domain: "skiff.invalid".into(),
-                    // The first address is not one of the file's, because a DNS server never forwards to its
-                    // own first address.
-                    listen: (spare, 53).into(),
-                    node: Arc::clone(&self.node),
-                    upstream: Arc::clone(&self.machine),
-                    resolv_conf: file.to_owned(),
-                };
-                place.insert(Dns::start(config).await?)
+                // The first address is not one of the file's, because a DNS server never forwards to its own
+                // first address.
+                let dns = start(&self.node, (spare, 53).into(), &self.machine, file).await?;
+                set_records(&dns, &self.records);
+                place.insert(dns)
             }
         };
         dns.listen_also(&self.node, address).await?;
         self.listening.insert(address, file.to_owned());
         Ok(())
     }
+}
+
+/// The router's servers, which stand in for the name servers that are not on loopback.
+pub(super) struct RouterResolvers {
+    router: Arc<Namespace>,
+    machine: Arc<Namespace>,
+    servers: HashMap<PathBuf, Dns>,
+    records: Records,
+}
+
+impl RouterResolvers {
+    pub fn new(router: Arc<Namespace>, machine: Arc<Namespace>) -> Self {
+        Self {
+            router,
+            machine,
+            servers: HashMap::new(),
+            records: Records::new(),
+        }
+    }
+
+    pub fn set_records(&mut self, records: &Records) {
+        self.records.clone_from(records);
+        self.servers.values().for_each(|dns| set_records(dns, records));
+    }
+
+    /// Starts the servers that the `wanted` addresses need, and returns the server of each.
+    pub async fn follow(&mut self, wanted: &Addresses) -> Result<BTreeMap<SocketAddr, SocketAddr>> {
+        let mut stand_ins = BTreeMap::new();
+        for (address, file) in wanted.iter().filter(|(address, _)| !address.ip().is_loopback()) {
+            if !self.servers.contains_key(file) {
+                let listen = (skiff_pod_network::GATEWAY, 53 + self.servers.len() as u16).into();
+                let dns = start(&self.router, listen, &self.machine, file).await?;
+                set_records(&dns, &self.records);
+                self.servers.insert(file.clone(), dns);
+            }
+            stand_ins.insert(*address, self.servers[file].address());
+        }
+        Ok(stand_ins)
+    }
+}
+
+/// Starts a server in `namespace` that forwards from the machine to the name servers of `file`.
+async fn start(
+    namespace: &Arc<Namespace>,
+    listen: SocketAddr,
+    machine: &Arc<Namespace>,
+    file: &Path,
+) -> Result<Dns> {
+    let config = dns::Config {
+        // This DNS server has no Services.
+        domain: "skiff.invalid".into(),
+        listen,
+        node: Arc::clone(namespace),
+        upstream: Arc::clone(machine),
+        resolv_conf: file.to_owned(),
+    };
+    Ok(Dns::start(config).await?)
+}
+
+fn set_records(dns: &Dns, records: &Records) {
+    let hosts = records
+        .iter()
+        .map(|(name, address)| (name.as_str(), std::slice::from_ref(address)));
+    dns.set_nodes(&[], hosts);
 }

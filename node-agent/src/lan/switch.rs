@@ -27,13 +27,18 @@ use skiff_netns_proxy::{
     succession::{self, Phase, Task, sockets},
 };
 use skiff_pod::supervisors;
-use skiff_pod_network::{DualRange, EgressMode, MachineAccess, lan::Lan};
+use skiff_pod_network::{DualRange, EgressMode, MachineAccess, aliases::AliasedNode, lan::Lan};
 use skiff_support::chain;
 use skiff_traffic::{DataPath, IngressConfig, RegistryConfig, ResolvConf};
 use tokio::{io::AsyncWriteExt as _, net::UnixListener, sync::watch};
-use tracing::info;
+use tracing::{info, warn};
 
-use super::{Answer, Report, Topology, address, api, ports::Publisher, resolvers::Resolvers};
+use super::{
+    Aliases, Answer, Directory, Report, Topology, address, api,
+    forwarder::Routes,
+    ports::Publisher,
+    resolvers::{Resolvers, RouterResolvers},
+};
 use crate::{
     Stage, descriptors, enter, fatal,
     restart::{Predecessor, RestartConfig, Runtimes, Signals},
@@ -56,6 +61,8 @@ pub struct SwitchConfig {
     pub context: String,
     /// The nodes' /24.
     pub range: Ipv4Net,
+    /// The cluster's /24 in the network `kind`, if it is in that network.
+    pub subnet: Option<Ipv4Net>,
     /// The cluster's IPv4 pod range.
     pub cluster_cidr: Ipv4Net,
     /// The cluster's IPv4 Service range.
@@ -76,6 +83,8 @@ pub struct SwitchConfig {
     pub mapped_ports: Vec<super::MappedPort>,
     /// The loopback address for load balancers.
     pub balancer_address: IpAddr,
+    /// Whether unused ports of a node's loopback lead to the machine's.
+    pub shares_loopback: bool,
     /// The TCP ports of the machine's loopback that pods reach.
     pub loopback_ports: Vec<u16>,
     /// The registries whose ports on the machine no Service gets.
@@ -90,16 +99,15 @@ pub struct SwitchConfig {
     pub restart: RestartConfig,
 }
 
-/// Runs the switch in the calling process, which must have one thread, until a signal. `load` returns the
-/// current topology. `reached` gets [`Stage::Running`] once the topology is applied and the socket listens.
+/// Returns the current topology and directory.
+type Load<'a> = &'a dyn Fn() -> Result<(Topology, Directory)>;
+
+/// Runs the switch in the calling process, which must have one thread, until a signal. `reached` gets
+/// [`Stage::Running`] once the result of `load` is applied and the socket listens.
 ///
 /// # Errors
 /// Fails if a port of the API is taken, or if the kernel refuses the namespaces.
-pub fn run(
-    config: SwitchConfig,
-    load: &dyn Fn() -> Result<Topology>,
-    reached: &dyn Fn(Stage) -> Result<()>,
-) -> Result<()> {
+pub fn run(config: SwitchConfig, load: Load<'_>, reached: &dyn Fn(Stage) -> Result<()>) -> Result<()> {
     let networks = config.processes.iter();
     let inherited = networks
         .filter_map(|&(number, pid)| Some((number, foreign_namespace(pid, "net")?)))
@@ -117,7 +125,7 @@ pub fn run(
     let ended = runtimes.control.block_on(async {
         let mut signals = Signals::new(config.restart)?;
         let mut switch = Switch::start(config, inherited).await?;
-        switch.apply(&load()?).await?;
+        switch.apply(load()?).await?;
         // The remaining namespaces belong to nodes that are being killed.
         switch.inherited.clear();
         let socket = &switch.config.socket;
@@ -129,6 +137,8 @@ pub fn run(
             router: switch.lan.router(),
             machine: switch.lan.machine(),
             nodes: switch.nodes.subscribe(),
+            directory: switch.directory.subscribe(),
+            routes: switch.routes.clone(),
             errors: switch.port_errors.clone(),
         };
         let publishing = publisher.run(&proxy, handover, succession::loading("ports"));
@@ -207,6 +217,10 @@ struct Link {
     namespace: Arc<Namespace>,
     loopback: Result<Vec<Task>>,
     resolvers: Resolvers,
+    /// The nodes whose published addresses this node translates.
+    aliased: Vec<AliasedNode>,
+    /// The API's listener at the published address of a control plane.
+    api: Option<Result<api::Published>>,
 }
 
 struct Switch {
@@ -221,11 +235,27 @@ struct Switch {
     servers: watch::Sender<Vec<api::Server>>,
     nodes: watch::Sender<Vec<Ipv4Addr>>,
     port_errors: watch::Sender<Vec<String>>,
+    directory: watch::Sender<Directory>,
+    /// `None` unless the cluster is in the network `kind`.
+    routes: Option<Arc<Routes>>,
+    router_resolvers: RouterResolvers,
 }
 
 impl Switch {
     async fn start(config: SwitchConfig, inherited: BTreeMap<u8, File>) -> Result<Self> {
         let only = |v4| DualRange { v4, v6: None };
+        let directory = watch::Sender::default();
+        let routes = config.subnet.map(|published| {
+            Arc::new(Routes {
+                aliases: Aliases {
+                    published,
+                    real: config.range,
+                },
+                directory: directory.subscribe(),
+                balancers: watch::Sender::default(),
+                name_servers: watch::Sender::default(),
+            })
+        });
         let lan = Lan::start(skiff_pod_network::Config {
             dir: config.dir.clone(),
             cluster_cidr: only(config.cluster_cidr),
@@ -235,6 +265,7 @@ impl Switch {
             egress: config.egress,
             machine: MachineAccess {
                 loopback_ports: config.loopback_ports.clone(),
+                forwarder: routes.clone().map(|routes| routes as _),
                 ..MachineAccess::default()
             },
         })
@@ -254,6 +285,9 @@ impl Switch {
             blocked: config.restart.predecessor.is_none().then(Vec::new),
             _api: api,
             config: Arc::new(config),
+            router_resolvers: RouterResolvers::new(lan.router(), lan.machine()),
+            directory,
+            routes,
             lan,
             inherited,
             links: BTreeMap::new(),
@@ -265,21 +299,14 @@ impl Switch {
 
     /// Answers one client at a time. No client can stall the switch: nothing is read, and the answer fits
     /// into the socket's buffer.
-    async fn serve(
-        &mut self,
-        listener: UnixListener,
-        load: &dyn Fn() -> Result<Topology>,
-    ) -> Result<Infallible> {
+    async fn serve(&mut self, listener: UnixListener, load: Load<'_>) -> Result<Infallible> {
         let mut polls = tokio::time::interval(RESOLVER_POLL);
         polls.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let (mut stream, _) = tokio::select! {
                 accepted = listener.accept() => accepted.context("accept a command")?,
                 _ = polls.tick() => {
-                    let wanted = Resolvers::wanted(&self.config.resolv_conf);
-                    for link in self.links.values_mut() {
-                        link.resolvers.follow(&wanted).await;
-                    }
+                    self.follow_resolvers().await;
                     continue;
                 }
             };
@@ -287,7 +314,7 @@ impl Switch {
                 .peer_cred()
                 .is_ok_and(|peer| peer.uid() == geteuid().as_raw())
             {
-                let applied = async { self.apply(&load()?).await }.await;
+                let applied = async { self.apply(load()?).await }.await;
                 let answer: Answer = applied
                     .and_then(|()| self.report())
                     .map_err(|error| chain(&*error));
@@ -297,7 +324,25 @@ impl Switch {
         }
     }
 
-    async fn apply(&mut self, topology: &Topology) -> Result<()> {
+    async fn follow_resolvers(&mut self) {
+        let wanted = Resolvers::wanted(&self.config.resolv_conf);
+        for link in self.links.values_mut() {
+            link.resolvers.follow(&wanted).await;
+        }
+        if let Some(routes) = &self.routes {
+            match self.router_resolvers.follow(&wanted).await {
+                Ok(stand_ins) => {
+                    routes.name_servers.send_replace(stand_ins);
+                }
+                Err(error) => warn!(
+                    error = chain(&*error),
+                    "cannot serve the names of the network kind"
+                ),
+            }
+        }
+    }
+
+    async fn apply(&mut self, (topology, directory): (Topology, Directory)) -> Result<()> {
         let range = self.config.range;
         let port = self.config.api_port;
         let address = |number| address(range, number);
@@ -334,10 +379,43 @@ impl Switch {
             self.links.remove(&number);
             info!(number, "node disconnected");
         }
+        self.apply_directory(directory).await
+    }
+
+    /// Gives the nodes of a kind cluster the names and addresses of its network, and publishes its servers.
+    async fn apply_directory(&mut self, directory: Directory) -> Result<()> {
+        let Some(aliases) = self.routes.as_ref().map(|routes| routes.aliases) else {
+            return Ok(());
+        };
+        let records = directory.records(aliases);
+        let aliased = directory.aliased_nodes(aliases, self.config.api_port);
+        self.router_resolvers.set_records(&records);
+        for (&number, link) in &mut self.links {
+            let real = address(aliases.real, number);
+            link.resolvers.set_records(&records);
+            if link.aliased != aliased {
+                self.lan
+                    .set_aliases(&link.namespace, real, aliased.clone())
+                    .await?;
+                link.aliased.clone_from(&aliased);
+            }
+            let is_server = directory.own.get(&number).is_some_and(|node| node.is_server);
+            if is_server && !matches!(link.api, Some(Ok(_))) {
+                let server = api::Server {
+                    address: (real, self.config.api_port).into(),
+                    node: Arc::clone(&link.namespace),
+                };
+                link.api = Some(api::publish(&self.lan, address(aliases.published, number), server).await);
+            }
+        }
+        self.directory
+            .send_if_modified(|known| std::mem::replace(known, directory) != *known);
+        self.follow_resolvers().await;
         Ok(())
     }
 
     async fn connect(&self, address: Ipv4Addr, existing: Option<File>) -> Result<Link> {
+        let is_inherited = existing.is_some();
         let namespace = self.lan.connect(address, existing.map(Into::into)).await?;
         // The machine's API ports are not shared, because a node would get around a partition through them.
         let own_ports = self
@@ -347,7 +425,12 @@ impl Switch {
             .map(SocketAddr::port)
             .chain([self.config.api_port])
             .collect();
-        let loopback = self.lan.share_loopback(&namespace, own_ports).await;
+        let mut loopback = Ok(Vec::new());
+        if self.config.shares_loopback {
+            loopback = self.lan.share_loopback(&namespace, own_ports).await;
+        } else if is_inherited {
+            self.lan.unshare_loopback(&namespace).await?;
+        }
         let mut resolvers = Resolvers::new(Arc::clone(&namespace), self.lan.machine());
         resolvers
             .follow(&Resolvers::wanted(&self.config.resolv_conf))
@@ -357,16 +440,20 @@ impl Switch {
             loopback: loopback
                 .context("nodes cannot reach this machine's loopback (`skiff check` has the remedy)"),
             resolvers,
+            aliased: Vec::new(),
+            api: None,
         })
     }
 
     fn report(&self) -> Result<Report> {
         let mut namespaces = BTreeMap::new();
         let mut warnings = self.port_errors.borrow().clone();
+        warnings.extend(self.directory.borrow().faults.clone());
         for (number, link) in &self.links {
             let descriptor = link.namespace.as_fd().as_raw_fd();
             namespaces.insert(*number, (descriptor, link.namespace.id()?));
-            let errors = [link.loopback.as_ref().err(), link.resolvers.error.as_ref()];
+            let api = link.api.as_ref().and_then(|api| api.as_ref().err());
+            let errors = [link.loopback.as_ref().err(), link.resolvers.error.as_ref(), api];
             warnings.extend(errors.into_iter().flatten().map(|error| chain(&**error)));
         }
         warnings.sort();

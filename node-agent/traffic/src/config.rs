@@ -29,6 +29,8 @@ pub struct Config {
     pub cluster_dns: Ipv4Addr,
     /// The resolver file whose name servers cluster DNS forwards to.
     pub resolv_conf: ResolvConf,
+    /// Whether cluster DNS also follows the ConfigMap `coredns`, as in a kind cluster.
+    pub has_corefile: bool,
     /// The addresses of all pods of the cluster.
     pub cluster_cidr: DualRange,
     /// The addresses of Services.
@@ -45,6 +47,8 @@ pub struct Config {
     pub ingress: IngressConfig,
     /// On a node of `skiff up --nodes`, the source address that all external clients appear to have.
     pub router: Option<IpAddr>,
+    /// On a node of a kind cluster, the two addresses of each node. The switch serves its load balancers.
+    pub aliases: Option<skiff_pod_network::aliases::Aliases>,
     /// On a node of `skiff up --nodes`, the route lookup that finds the machine's address.
     pub machine: Option<Arc<MachineRoute>>,
     /// The ports of skiff's other listeners.

@@ -74,7 +74,7 @@ pub use self::{
     pod_network::destroy_network,
     ports::{RegistryServices, own::release_inherited},
     resolv_conf::{ResolvConf, ResolvConfError},
-    services::owner_of,
+    services::{client_ranges, owner_of},
     status::NetworkStatus,
 };
 use self::{context::Context, services::host_network};

@@ -85,7 +85,8 @@ fn network_with(config: &Config, pod_cidr: DualRange) -> skiff_pod_network::Conf
         machine: MachineAccess {
             loopback_ports: config.loopback.shared_ports.clone(),
             published_at: config.loopback.published_at,
-            kubelet: None,
+            has_aliases: config.aliases.is_some(),
+            ..MachineAccess::default()
         },
     }
 }

@@ -151,7 +151,7 @@ pub(super) const GAPS: &[Gap] = &[
             ],
         }),
         effect: "skiff assigns a requested address only from its pool",
-        remedy: "make sure that the servers' --load-balancer-pool has this address",
+        remedy: "make sure that the servers' --load-balancer-pool, or a kind cluster's network, has this address",
         ..Gap::WARNED
     },
     Gap {

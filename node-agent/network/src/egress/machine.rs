@@ -6,6 +6,7 @@
 //! | a chosen TCP port, at an address of the machine or at [`OFFLINE_ADDRESS`] | that port on loopback |
 //! | a port that the proxy has only on loopback, at an address of the machine | the proxy, unless a program listens at that address |
 //! | the port of a closed cluster's kubelet endpoint, at an address of the machine | that endpoint, with the same exception |
+//! | an address that a [`Forwarder`] knows | its target |
 
 use std::{
     io,
@@ -16,7 +17,10 @@ use std::{
 use skiff_netns_proxy::{Predialer, Protocol, netns::Namespace};
 use tokio::sync::watch;
 
-use crate::local_addresses::{self, ELSEWHERE_V4};
+use crate::{
+    aliases::{self, Forwarder, Target},
+    local_addresses::{self, ELSEWHERE_V4},
+};
 
 /// The address that stands for the machine while it has none but loopback.
 pub const OFFLINE_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 2);
@@ -31,6 +35,10 @@ pub struct MachineAccess {
     pub published_at: Option<IpAddr>,
     /// The kubelet endpoint, if it listens on loopback only because the cluster does.
     pub kubelet: Option<SocketAddr>,
+    /// Whether the pods get the route and the rule for [`aliases::SUBNET`].
+    pub has_aliases: bool,
+    /// In the router of local nodes, the source of the targets in that network.
+    pub forwarder: Option<Arc<dyn Forwarder>>,
 }
 
 impl MachineAccess {
@@ -50,12 +58,17 @@ pub(super) enum Destination {
     /// A listener of the proxy, or the kubelet endpoint. The client must have the named address and not a
     /// loopback one, which NetworkPolicies always admit.
     Published(SocketAddr),
+    /// An address that is dialled from the node namespace.
+    Inside(SocketAddr),
+    /// Another address of the host's side, and the source address if the kernel is not to choose it.
+    Other(SocketAddr, Option<IpAddr>),
 }
 
 /// Finds the real destinations. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Machine {
     pub access: Arc<MachineAccess>,
+    pub node: Arc<Namespace>,
     pub host: Arc<Namespace>,
     pub proxy: watch::Receiver<Option<Predialer>>,
 }
@@ -64,8 +77,22 @@ impl Machine {
     /// Returns where a pod's connection to `to` leads.
     ///
     /// # Errors
-    /// `ConnectionRefused` for a port of [`OFFLINE_ADDRESS`] that was not chosen.
-    pub(super) async fn destination(&self, protocol: Protocol, to: SocketAddr) -> io::Result<Destination> {
+    /// `ConnectionRefused` for a port of [`OFFLINE_ADDRESS`] that was not chosen, and the forwarder's errors.
+    pub(super) async fn destination(
+        &self,
+        protocol: Protocol,
+        from: SocketAddr,
+        to: SocketAddr,
+    ) -> io::Result<Destination> {
+        if let Some(forwarder) = &self.access.forwarder
+            && let Some(target) = forwarder.target(protocol, from, to)?
+        {
+            return Ok(match target {
+                Target::Inside(address) => Destination::Inside(address),
+                Target::Machine(address) => Destination::Other(address, None),
+                Target::Subnet(address) => Destination::Other(address, Some(self.outer_address().await?)),
+            });
+        }
         let is_chosen = protocol == Protocol::Tcp && self.access.loopback_ports.contains(&to.port());
         let found = if is_chosen {
             Some(Destination::Loopback)
@@ -77,6 +104,19 @@ impl Machine {
             _ if to.ip() == OFFLINE_ADDRESS => Err(io::ErrorKind::ConnectionRefused.into()),
             Some(found) if self.host.run(move || local_addresses::has(to.ip())).await?? => Ok(found),
             _ => Ok(Destination::Named),
+        }
+    }
+
+    /// Returns the source that the machine's programs see of pods: the address of its default route, or else
+    /// its address in the network of aliases.
+    async fn outer_address(&self) -> io::Result<IpAddr> {
+        let address = self
+            .host
+            .run(|| MachineRoute::open().map(|route| route.address()))
+            .await??;
+        match address == OFFLINE_ADDRESS {
+            true => Ok(aliases::MACHINE.into()),
+            false => Ok(address),
         }
     }
 

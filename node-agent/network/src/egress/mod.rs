@@ -122,6 +122,7 @@ impl Egress {
     ) -> Result<Self, Error> {
         let machine = Machine {
             access: Arc::new(config.machine.clone()),
+            node: Arc::clone(node),
             host: Arc::clone(host),
             proxy,
         };

@@ -137,7 +137,7 @@ impl Outbound {
             Verdict::Release(ticket) => ticket,
             other => return other,
         };
-        match self.connect(to).await {
+        match self.connect(from, to).await {
             Ok(world) => {
                 if let Some(backend) = backend {
                     tokio::spawn(backend.wait());
@@ -164,19 +164,23 @@ impl Outbound {
         })
     }
 
-    async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
-        let connected = timeout(MAX_CONNECT_TIME, self.connect_host_socket(to)).await?;
+    async fn connect(&self, from: SocketAddr, to: SocketAddr) -> io::Result<TcpStream> {
+        let connected = timeout(MAX_CONNECT_TIME, self.connect_host_socket(from, to)).await?;
         if connected.as_ref().is_err_and(is_exhaustion) {
             SHED.add();
         }
         connected
     }
 
-    async fn connect_host_socket(&self, to: SocketAddr) -> io::Result<TcpStream> {
+    async fn connect_host_socket(&self, from: SocketAddr, to: SocketAddr) -> io::Result<TcpStream> {
         let host = &self.machine.host;
         let protocol = skiff_netns_proxy::Protocol::Tcp;
-        match self.machine.destination(protocol, to).await? {
+        match self.machine.destination(protocol, from, to).await? {
             Destination::Named => host.tcp_connect(to, None).await,
+            Destination::Inside(address) => self.machine.node.tcp_connect(address, None).await,
+            Destination::Other(address, source) => {
+                host.tcp_connect(address, source.map(|ip| (ip, 0).into())).await
+            }
             // A program that listens at the named address keeps its clients, whatever a Service has on
             // loopback.
             Destination::Published(listener) => match host.tcp_connect(to, None).await {
@@ -201,9 +205,9 @@ impl Outbound {
 
     /// Connects for a pod that was accepted without a parked connection: the kernel cannot hold SYNs, or the
     /// handshake took too long.
-    async fn connect_late(&self, client: &TcpStream, to: SocketAddr) -> io::Result<TcpStream> {
+    async fn connect_late(&self, client: &TcpStream, (from, to): Ends) -> io::Result<TcpStream> {
         tokio::select! {
-            connected = self.connect(to) => connected,
+            connected = self.connect(from, to) => connected,
             // The pod has reset the connection. A pod that has only half-closed it may still want the answer.
             _ = client.ready(Interest::ERROR) => Err(io::ErrorKind::ConnectionReset.into()),
         }
@@ -238,7 +242,7 @@ impl Outbound {
     ) {
         let connected = match world {
             Some(world) => Ok(world),
-            None => self.connect_late(&client, to).await,
+            None => self.connect_late(&client, (from, to)).await,
         };
         let carried = match connected {
             Ok(world) => relay(client, world, &ByteCounts::default()).await,

@@ -62,6 +62,8 @@ struct Key {
 
 struct Flow {
     to_world: Arc<UdpSocket>,
+    /// Whether `to_world` is in the node namespace, where its port says nothing about the host's.
+    is_inside: bool,
     _task: AbortOnDropHandle<()>,
     _share: Share,
 }
@@ -167,8 +169,11 @@ async fn receive(listener: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, 
 fn sibling(flows: &Flows, pod: SocketAddr) -> Option<Arc<UdpSocket>> {
     let far = SocketAddr::from(([0, 0, 0, 0], 0));
     let flows = flows.lock();
-    let (key, flow) = flows.range(Key { pod, far }..).next()?;
-    (key.pod == pod).then(|| Arc::clone(&flow.to_world))
+    let mut own = flows
+        .range(Key { pod, far }..)
+        .take_while(|(key, _)| key.pod == pod);
+    let (_, flow) = own.find(|(_, flow)| !flow.is_inside)?;
+    Some(Arc::clone(&flow.to_world))
 }
 
 /// Creates a socket in the calling thread's namespace that is connected to `far`, with the port of `sibling`
@@ -223,12 +228,18 @@ async fn begin(
     let share = share.ok_or_else(|| io::Error::other("too many flows"))?;
     let sibling = sibling(flows, key.pod);
     let protocol = skiff_netns_proxy::Protocol::Udp;
-    let destination = machine.destination(protocol, key.far).await?;
+    let destination = machine.destination(protocol, key.pod, key.far).await?;
     let open = move || match destination {
         Destination::Published(listener) if !is_bound(key.far) => socket_to_proxy(key.far.ip(), listener),
+        Destination::Other(address, Some(source)) => socket_to_proxy(source, address),
+        Destination::Inside(address) | Destination::Other(address, None) => host_socket(address, None),
         _ => host_socket(key.far, sibling.as_deref()),
     };
-    let world = machine.host.run(open).await??;
+    let side = match destination {
+        Destination::Inside(_) => node,
+        _ => &machine.host,
+    };
+    let world = side.run(open).await??;
     let peer = world.peer_addr()?;
     let to_world = Arc::new(UdpSocket::from_std(world)?);
     SockRef::from(&*to_world).send(data)?;
@@ -253,6 +264,7 @@ async fn begin(
         key,
         Flow {
             to_world,
+            is_inside: matches!(destination, Destination::Inside(_)),
             _task: task,
             _share: share,
         },

@@ -17,6 +17,7 @@ use skiff_netns_proxy::{netns::Namespace, succession::Task};
 
 use crate::{
     Config, Error, PodNetwork,
+    aliases::{self, AliasedNode},
     nftables::{self, Chain, Family, Hook, Rule, Table},
     pod,
 };
@@ -75,10 +76,25 @@ impl Lan {
             &host,
             address,
             wire,
-            pod::OwnSysctls::default(),
+            pod::Extras::default(),
         )
         .await?;
         Ok(host)
+    }
+
+    /// Lets the host at `address` and its pods reach [`aliases::SUBNET`], in which `nodes` are hosts of this
+    /// network.
+    ///
+    /// # Errors
+    /// The kernel refused the rules, and the previous ones stay.
+    pub async fn set_aliases(
+        &self,
+        host: &Namespace,
+        address: Ipv4Addr,
+        nodes: Vec<AliasedNode>,
+    ) -> Result<(), Error> {
+        let installed = host.run(move || aliases::install_in_node(address, &nodes)).await;
+        Ok(installed.map_err(Error::of("enter a namespace"))??)
     }
 
     /// Removes a host's link. Idempotent.
@@ -96,6 +112,15 @@ impl Lan {
     /// The kernel lacks [`crate::NetworkFeature::SharedLoopback`].
     pub async fn share_loopback(&self, host: &Namespace, own_ports: Vec<u16>) -> Result<Vec<Task>, Error> {
         loopback::start(host, self.machine(), own_ports).await
+    }
+
+    /// Removes the rules that [`Self::share_loopback`] has left in a host. Without their process, they would
+    /// keep the clients of closed ports waiting.
+    ///
+    /// # Errors
+    /// The kernel refused the request.
+    pub async fn unshare_loopback(&self, host: &Namespace) -> Result<(), Error> {
+        install(host, loopback::TABLE, Vec::new()).await
     }
 
     /// Replaces the pairs of source and destination whose packets are dropped, including those of established

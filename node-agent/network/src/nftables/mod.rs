@@ -279,16 +279,17 @@ impl Rule {
 
     /// Applies `mask` to the loaded value.
     fn masked(self, mask: &[u8]) -> Self {
+        self.masked_and_flipped(mask, &[0; 16][..mask.len()])
+    }
+
+    /// Applies `mask` to the loaded value, and then inverts the bits of `flip`.
+    fn masked_and_flipped(self, mask: &[u8], flip: &[u8]) -> Self {
         let data = |bytes: &[u8]| Attributes::default().bytes(1, bytes);
         let masked = Attributes::default()
             .number(1, REGISTER)
             .number(2, REGISTER)
             .number(3, mask.len() as u32);
-        let flip = [0; 16];
-        self.with(
-            "bitwise",
-            masked.nest(4, data(mask)).nest(5, data(&flip[..mask.len()])),
-        )
+        self.with("bitwise", masked.nest(4, data(mask)).nest(5, data(flip)))
     }
 
     /// Matches packets with an address in `range`, which is of the table's family.

@@ -239,6 +239,19 @@ impl Rule {
             .with("nat", registers)
     }
 
+    /// Translates the connection's destination to the address in `range` with the same host part. The port
+    /// stays.
+    pub fn translate_into(self, range: ipnet::Ipv4Net) -> Self {
+        const DESTINATION: u32 = 1;
+        let registers = Attributes::default()
+            .number(1, DESTINATION)
+            .number(2, Family::V4.number().into())
+            .number(3, REGISTER);
+        self.load_address(Family::V4, super::End::To)
+            .masked_and_flipped(&range.hostmask().octets(), &range.network().octets())
+            .with("nat", registers)
+    }
+
     /// Logs the packet to this nflog group.
     pub fn log(self, group: u16) -> Self {
         self.with("log", Attributes::default().bytes(1, &group.to_be_bytes()))

@@ -119,7 +119,8 @@ impl Server {
         let config = &self.node;
         let mut names = vec![config.name.clone()];
         let mut addresses = std::collections::BTreeSet::from_iter(self.node.host_ips());
-        addresses.insert(self.node.published_ip());
+        let published = self.node.published_ip();
+        addresses.extend([published, self.node.shown_ip(published)]);
         names.extend(addresses.iter().map(IpAddr::to_string));
         let kubeconfig = config.kubeconfig().to_owned();
         let built = tokio::task::spawn_blocking(move || tls::server_config(&kubeconfig, names)).await??;

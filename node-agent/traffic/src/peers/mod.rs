@@ -97,7 +97,10 @@ pub(crate) async fn follow(
     let mut backoff = retry::backoff(MAX_RETRY_DELAY);
     loop {
         tokio::select! {
-            Some(event) = nodes.next() => {
+            Some(mut event) = nodes.next() => {
+                if let Some(aliases) = context.config.aliases {
+                    roster::use_real_addresses(&mut event, aliases);
+                }
                 if roster.apply(event) {
                     context.node.node_count.send_replace(roster.size());
                     names_are_stale = true;

@@ -61,6 +61,22 @@ fn entry(node: &Node) -> Entry {
     }
 }
 
+/// Replaces the addresses that a Node of a kind cluster publishes by those that its interface has.
+pub(super) fn use_real_addresses(event: &mut Event<Node>, aliases: skiff_pod_network::aliases::Aliases) {
+    let (Event::Apply(node) | Event::InitApply(node)) = event else {
+        return;
+    };
+    for entry in node
+        .status
+        .iter_mut()
+        .flat_map(|status| status.addresses.iter_mut().flatten())
+    {
+        if let Ok(address) = entry.address.parse() {
+            entry.address = aliases.to_real(address).to_string();
+        }
+    }
+}
+
 impl Roster {
     pub fn new(own: &str) -> Self {
         Self {

@@ -57,7 +57,7 @@ use tokio::{
 };
 use tracing::warn;
 
-pub use self::convert::owner_of;
+pub use self::convert::{client_ranges, owner_of};
 use self::{
     announce::Announcer,
     apply::{AppliedState, Change},
@@ -340,7 +340,12 @@ async fn run(
 
 impl ServiceLoop {
     /// Records an event of the Service watch, and marks the affected Services as dirty.
-    fn observe_service(&mut self, event: Event<Service>) {
+    fn observe_service(&mut self, mut event: Event<Service>) {
+        if self.context.config.aliases.is_some()
+            && let Event::Apply(service) | Event::InitApply(service) = &mut event
+        {
+            convert::reduce_to_node_ports(service);
+        }
         match event {
             Event::Init => self.listing.clear(),
             Event::InitApply(service) => {

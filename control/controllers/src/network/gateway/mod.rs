@@ -174,7 +174,7 @@ impl Controller {
             namespaces: Mutex::default(),
             stalls: Mutex::default(),
             resolutions: config.gateways.clone(),
-            pool: config.load_balancer_pool.clone(),
+            pool: config.load_balancer_pool.clone().filter(crate::Pool::is_on_nodes),
             is_enabled: config.has_gateway,
             gateway_writer: Writer::default(),
             route_writer: Writer::default(),

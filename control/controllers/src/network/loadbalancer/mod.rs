@@ -7,6 +7,9 @@
 //! for host-network pods that use the Service's port. Agents annotate their Nodes with what they can listen
 //! on; a Node without the annotations (release 0.1.0) is assumed to serve everything.
 //!
+//! The pool of a kind cluster is served by its switch. There the controller also leaves a Service without a
+//! class to another one that writes its status (`yielding`).
+//!
 //! The controller also reports the `externalIPs` that no node has, for Services of every type.
 
 #[cfg(test)]
@@ -19,6 +22,7 @@ mod status;
 mod tests;
 #[cfg(test)]
 mod warning_tests;
+mod yielding;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,7 +41,7 @@ use skiff_protocol::names::{
 use skiff_resources::gaps::{self, Verdict};
 
 use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Severity, Wait, Worker};
-pub use pool::{Pool, PoolError, Refusal, address as pool_address};
+pub use pool::{Network, Pool, PoolError, Refusal, address as pool_address};
 use sharing::Tenure;
 use status::{has_condition, set_conditions, set_ingress};
 
@@ -174,6 +178,20 @@ impl Controller {
         match &self.pool {
             // If the Service was a LoadBalancer, the API server cleared its address when the type changed.
             _ if !is_ours(&service) => {}
+            Some(pool) if let Some(network) = pool.network() => {
+                if yielding::is_managed_elsewhere(&service, network) {
+                    findings.push(status::managed_elsewhere(&service, &now));
+                } else {
+                    let choice = self.choose(pool, &service);
+                    findings = status::findings(&service, &choice, false, &now);
+                    // MetalLB keeps an address of its own pool, and rewrites the other fields of the entry.
+                    let address = choice.ok().map(|tenure| tenure.address);
+                    if address != pool::address(&service) {
+                        let entries = address.iter().map(|address| status::ingress(address.to_string()));
+                        set_ingress(&mut status, entries.collect());
+                    }
+                }
+            }
             Some(pool) => {
                 let nodes = caches.nodes.all();
                 let choice = match privileged_port(&service, &nodes) {

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, net::Ipv4Addr, ops::RangeInclusive, str::FromStr, sync::Arc};
 
+use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service};
 
@@ -22,6 +23,17 @@ pub struct Pool {
     /// As written.
     text: String,
     ranges: Vec<RangeInclusive<Ipv4Addr>>,
+    network: Option<Network>,
+}
+
+/// The network around the pool of a kind cluster. Its switch serves every address of it, so Services may ask
+/// for any, and other controllers may give them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Network {
+    /// The whole network.
+    pub all: Ipv4Net,
+    /// The range of the nodes' real addresses.
+    pub nodes: Ipv4Net,
 }
 
 /// An invalid text of a [`Pool`]. Each variant has the comma-separated part at fault.
@@ -66,6 +78,7 @@ impl FromStr for Pool {
         Ok(Self {
             text: text.to_owned(),
             ranges,
+            network: None,
         })
     }
 }
@@ -110,6 +123,24 @@ impl fmt::Display for Pool {
 }
 
 impl Pool {
+    /// Returns the pool of a kind cluster.
+    pub fn within(network: Network, range: RangeInclusive<Ipv4Addr>) -> Self {
+        Self {
+            text: format!("{}-{}", range.start(), range.end()),
+            ranges: vec![range],
+            network: Some(network),
+        }
+    }
+
+    /// Whether nodes listen at the pool's addresses, as Gateways need. In a kind cluster the switch does.
+    pub fn is_on_nodes(&self) -> bool {
+        self.network.is_none()
+    }
+
+    pub(super) fn network(&self) -> Option<&Network> {
+        self.network.as_ref()
+    }
+
     /// Whether it has this address.
     pub fn contains(&self, address: Ipv4Addr) -> bool {
         self.ranges.iter().any(|range| range.contains(&address))
@@ -172,7 +203,7 @@ impl Pool {
         }
         if let Some(text) = asked_for(service) {
             let wanted: Ipv4Addr = text.parse().map_err(|_| Refusal::NoAddress(text.to_owned()))?;
-            if !self.contains(wanted) {
+            if !self.contains(wanted) && !self.network.is_some_and(|network| network.all.contains(&wanted)) {
                 return Err(Refusal::NotInPool(wanted, self.clone()));
             }
             return take(wanted);

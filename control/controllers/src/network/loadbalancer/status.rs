@@ -1,6 +1,6 @@
 //! Builds the status of a load balancer: its addresses, the ports that it holds, and its conditions. No I/O.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use jiff::SignedDuration;
@@ -44,7 +44,7 @@ fn conditions(service: &Service) -> impl Iterator<Item = &Condition> {
     service.status.iter().flat_map(|s| s.conditions.iter().flatten())
 }
 
-fn stored<'s>(service: &'s Service, kind: &str, status: &str) -> Option<&'s Condition> {
+pub(super) fn stored<'s>(service: &'s Service, kind: &str, status: &str) -> Option<&'s Condition> {
     conditions(service).find(|known| known.type_ == kind && known.status == status)
 }
 
@@ -101,6 +101,21 @@ pub(super) fn add_missing_external_ip(
     });
 }
 
+/// Returns the message of the condition [`FROM_POOL`], which records the address that was given.
+pub(super) fn assigned_message(address: Ipv4Addr) -> String {
+    format!("Assigned address {address}")
+}
+
+/// Returns the finding that another controller has taken a Service over.
+pub(super) fn managed_elsewhere(service: &Service, now: &Time) -> Finding {
+    let message = "Another controller manages the address".to_owned();
+    Finding {
+        condition: new_condition(service, FROM_POOL, "False", super::yielding::REASON, message, now),
+        severity: Severity::Normal,
+        event_reason: super::yielding::REASON,
+    }
+}
+
 /// Describes an allocation from the pool. The transition time of [`FROM_POOL`] is the start of the tenure.
 pub(super) fn findings(
     service: &Service,
@@ -131,7 +146,7 @@ pub(super) fn findings(
     };
     let allocated = Condition {
         last_transition_time: Time(tenure.since),
-        ..condition(FROM_POOL, "True", reason, format!("Assigned address {address}"))
+        ..condition(FROM_POOL, "True", reason, assigned_message(address))
     };
     let mut findings = vec![Finding {
         severity: Severity::Normal,

@@ -24,6 +24,7 @@ use std::{
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 use skiff_netns_proxy::{self as proxy, Backend, Port, Protocol};
 
+pub use self::spec::client_ranges;
 pub(crate) use self::{
     endpoints::{Endpoints, Reach, of_family},
     location::NodeLocation,
@@ -31,7 +32,7 @@ pub(crate) use self::{
     spec::{
         assigned_addresses, balancer_addresses, cluster_ips, external_ips, has_external_addresses,
         has_unserved_ports, is_for_another_proxy, is_for_gateway, is_from_pool, is_headless, is_shown_here,
-        protocol, wants_node_addresses, without_repeats,
+        protocol, reduce_to_node_ports, wants_node_addresses, without_repeats,
     },
 };
 use self::{

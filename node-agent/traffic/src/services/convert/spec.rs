@@ -29,13 +29,25 @@ fn written_ranges(service: &Service) -> Vec<&str> {
 
 /// Returns the clients that may use the load balancer addresses; `None`: all. As with kube-proxy, this
 /// restricts no other address and no node port. A range that does not parse admits nobody.
+pub fn client_ranges(service: &Service) -> Option<Vec<RangeInclusive<IpAddr>>> {
+    let ranges = written_ranges(service);
+    if ranges.is_empty() {
+        return None;
+    }
+    let parsed = ranges.iter().filter_map(|range| range.trim().parse().ok());
+    Some(
+        parsed
+            .map(|range: IpNet| range.network()..=range.broadcast())
+            .collect(),
+    )
+}
+
+/// Returns the [`client_ranges`] of the listeners on this node.
 pub(super) fn source_ranges(
     service: &Service,
     location: &NodeLocation,
 ) -> Option<Arc<[RangeInclusive<IpAddr>]>> {
-    let ranges = written_ranges(service);
-    let parsed = ranges.iter().filter_map(|range| range.trim().parse().ok());
-    let mut clients = Vec::from_iter(parsed.map(|range: IpNet| range.network()..=range.broadcast()));
+    let mut clients = client_ranges(service)?;
     // The node's own connections to a balancer's address on one of its interfaces come from that address.
     if location
         .address()
@@ -48,7 +60,18 @@ pub(super) fn source_ranges(
             .filter(may_be_here);
         clients.extend(own.map(|ip| ip..=ip));
     }
-    (!ranges.is_empty()).then_some(clients.into())
+    Some(clients.into())
+}
+
+/// Turns a load balancer into a Service of the type NodePort, which is all that a node sees of it if another
+/// process serves its addresses.
+pub(crate) fn reduce_to_node_ports(service: &mut Service) {
+    if let Some(spec) = &mut service.spec
+        && spec.type_.as_deref() == Some("LoadBalancer")
+    {
+        spec.type_ = Some("NodePort".into());
+        service.status = None;
+    }
 }
 
 /// Returns the entries of `externalIPs`.

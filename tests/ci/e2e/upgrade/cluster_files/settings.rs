@@ -95,10 +95,17 @@ fn the_kind_cluster_of_release_0_5_0_keeps_its_nodes(user: User) -> Result<()> {
         shop.kubectl("get nodes -l tier=back -o name")?.as_str(),
         "node/shop-worker\n",
     )?;
+    let address = shop.kubectl("get node shop-worker -o jsonpath={.status.addresses[0].address}")?;
+    ensure!(address.starts_with("127.243."), "{address}");
     let taints = shop.kubectl("get node shop-control-plane -o jsonpath={.spec.taints[*].key}")?;
     ensure!(
         taints.contains("node-role.kubernetes.io/control-plane"),
         "{taints}"
+    );
+    let classes = shop.kubectl("get storageclass")?;
+    ensure!(
+        classes.contains("local (default)") && classes.contains("standard  "),
+        "{classes}"
     );
 
     let script = format!("{DESCRIBE}; cat /shared/file; touch /shared/new 2>/dev/null || echo read-only");
