@@ -33,7 +33,7 @@ pub fn run(paths: &Paths, args: &ExecArgs) -> Result<i32> {
 }
 
 /// Prints why a program did not start, and returns the exit code that a shell would.
-pub(super) fn report_not_started(program: &OsStr, error: &io::Error) -> i32 {
+pub fn report_not_started(program: &OsStr, error: &io::Error) -> i32 {
     eprintln!("skiff: run {program:?}: {error}");
     if error.kind() == io::ErrorKind::NotFound {
         127

@@ -3,12 +3,18 @@
 
 use std::{
     ffi::OsStr,
-    fs,
+    fs::{self, File},
+    io::Write as _,
+    os::fd::AsFd as _,
+    path::Path,
     process::{Command, Stdio},
 };
 
 use anyhow::{Context as _, Result, ensure};
-use skiff_control::pki::write_private;
+use rustix::fs::OFlags;
+use skiff_control::{KubernetesVersion, pki::write_private};
+use skiff_node_agent::HostPaths;
+use skiff_sys::path::{Kind, make_in_root, open_in_root};
 
 use crate::{
     cluster_lock::{ClusterLock, Mode},
@@ -93,6 +99,22 @@ impl Cluster {
         }
         let layout = Layout::load(&self.paths)?;
         Ok(layout.members.keys().map(|id| layout.name(*id)).collect())
+    }
+
+    /// Gives each node the file from which kind's Go library reads the version of Kubernetes.
+    pub fn write_version(&self, version: KubernetesVersion) -> Result<()> {
+        let path = Path::new("/kind/version");
+        for node in Node::all(&self.paths) {
+            let write = || {
+                let root = File::open(HostPaths::new(&node.paths.data.join("agent")).root())?;
+                make_in_root(root.as_fd(), path, Kind::File)?;
+                let flags = OFlags::WRONLY | OFlags::TRUNC | OFlags::NONBLOCK;
+                let file = open_in_root(root.as_fd(), path, flags, rustix::fs::Mode::empty())?;
+                write!(File::from(file), "v{version}.0")
+            };
+            write().with_context(|| format!("write {path:?} in {}", node.id))?;
+        }
+        Ok(())
     }
 
     /// Returns a command of skiff for this cluster. Each runs in a process of its own, because several of

@@ -100,7 +100,11 @@ pub fn link(dir: &Path, with_podman: bool) -> Result<()> {
         }
         linked => linked.with_context(|| format!("link {path:?} to {binary:?}"))?,
     }
-    let engines: &[_] = if with_podman { &["docker", "podman"] } else { &["docker"] };
+    let engines: &[_] = if with_podman {
+        &["docker", "podman"]
+    } else {
+        &["docker"]
+    };
     for engine in engines {
         let path = dir.join(engine);
         match envtest::link(&binary, &path) {

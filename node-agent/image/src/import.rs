@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use crate::{
     Archive, Error, Image, ImageStore, Origin, Progress, Upload,
     archive::LocalImage,
-    index::{Names, Record},
+    index::{Index, Names, Record},
     locks::Hold,
     platform::Host,
     provenance::Provenance,
@@ -37,6 +37,25 @@ impl ImageStore {
     /// Returns a directory for temporary files on the store's filesystem.
     pub fn spool(&self) -> &Path {
         self.inner.tmp.path()
+    }
+
+    /// Gives an image a further tag, as an import for this machine would; blocks.
+    pub fn tag(&self, source: &str, target: &str) -> Result<Image, Error> {
+        let absent = || Error::NotFound {
+            reference: source.to_owned(),
+        };
+        let index = Index::read(&self.inner.config.dir)?;
+        let (id, record) = index.lookup(source)?.ok_or_else(absent)?;
+        let names = Names {
+            origin: Some(Origin::Imported(SystemTime::now())),
+            ..Names::new(&[crate::parse(target)?], &[])
+        };
+        let record = Record {
+            layers: record.layers.clone(),
+            process: record.process.clone(),
+            ..Record::default()
+        };
+        self.add(id, record, &names)?.ok_or_else(absent)
     }
 
     /// Unpacks the layers of an archive's images for this platform, unless they may be reused; blocks.

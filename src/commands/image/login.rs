@@ -15,7 +15,7 @@ use skiff_protocol::image::{GROUP, RESOURCE};
 use super::remote::Remote;
 use crate::{
     output::{self, error_chain, say},
-    paths::find_programs,
+    paths::find_real_program,
 };
 
 /// The name of the ServiceAccount in `kube-system`, and of its role and binding.
@@ -46,7 +46,7 @@ pub async fn run(remote: &Remote, prints_token: bool) -> Result<()> {
     let mut is_logged_in = false;
     for engine in ENGINES
         .iter()
-        .filter_map(|group| group.iter().find(|name| !find_programs(name).is_empty()))
+        .filter_map(|group| group.iter().find(|name| find_real_program(name).is_some()))
     {
         match log_in(engine, host, &token) {
             Ok(()) => {

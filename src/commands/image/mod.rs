@@ -17,10 +17,11 @@ use kube::{Api, api::ListParams};
 use skiff_image::{ImageStore, Keyring, Progress, Survey};
 use skiff_protocol::image::Usage;
 
+pub use self::target::open_store;
 use self::{
     remote::Remote,
     source::Source,
-    target::{Scope, Target, open_store},
+    target::{Scope, Target},
 };
 use crate::{
     args::{ImageArgs, ImageCommand},

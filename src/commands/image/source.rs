@@ -1,6 +1,7 @@
 //! The inputs of `skiff image import`: a path, standard input or a container engine.
 
 use std::{
+    ffi::OsString,
     fs::File,
     io::{self, IsTerminal as _},
     os::fd::{AsFd as _, OwnedFd},
@@ -12,7 +13,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use rustix::event::{PollFd, PollFlags, poll};
 use skiff_image::{Archive, Progress};
 
-use crate::args::Engine;
+use crate::{args::Engine, paths};
 
 #[derive(Default)]
 pub struct Source {
@@ -31,9 +32,11 @@ impl Source {
             ..Self::default()
         };
         if let Some(engine) = engine {
-            let mut save = Command::new(engine.program());
+            let program = paths::find_real_program(engine.program());
+            let program = program.with_context(|| format!("there is no {} in PATH", engine.program()))?;
+            let mut save = Command::new(program);
             save.args(["save", "--"])
-                .arg(path)
+                .arg(with_tag(path))
                 .stdin(Stdio::null())
                 .stdout(Stdio::piped());
             let mut child = save
@@ -73,6 +76,18 @@ impl Source {
         }
         Ok(archive?)
     }
+}
+
+/// Adds the default tag to a name that has none, for which `docker save` would write all tags.
+fn with_tag(name: &Path) -> OsString {
+    let mut tagged = name.as_os_str().to_owned();
+    let has_tag = name
+        .file_name()
+        .is_some_and(|last| last.as_encoded_bytes().contains(&b':'));
+    if !has_tag && !name.to_str().is_some_and(is_id) {
+        tagged.push(":latest");
+    }
+    tagged
 }
 
 /// Whether a name is an image ID, or a prefix of one with at least 12 digits.

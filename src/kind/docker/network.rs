@@ -1,0 +1,316 @@
+//! The network `kind`, and the real containers on it.
+//!
+//! The nodes are on skiff's network of that name, where a container is a record of its names and ports. The
+//! real engine gets a network of the same name, on which the containers reach each other.
+
+use std::{
+    collections::BTreeMap,
+    ffi::OsString,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::{
+    Link,
+    engine::RealEngine,
+    node::{CLUSTER_LABEL, SHORT_ID_LENGTH},
+};
+use crate::{
+    args::Engine,
+    kind::warn,
+    output::error_chain,
+    paths::Paths,
+    topology::network::{self as stored, Container, GATEWAY, SUBNET},
+};
+
+pub const NAME: &str = "kind";
+/// The IPv6 range that kind gives its network. A real kind needs it there later.
+const REAL_IPV6_SUBNET: &str = "fc00:f853:ccd:e793::/64";
+
+pub fn id() -> String {
+    hex::encode(Sha256::digest("skiff's network kind"))
+}
+
+pub fn is_named(name: &str) -> bool {
+    name == NAME || name.len() >= SHORT_ID_LENGTH && id().starts_with(name)
+}
+
+/// Returns a container's entry for this network in `NetworkSettings.Networks`.
+pub fn endpoint(address: Ipv4Addr, names: &[String]) -> Value {
+    json!({
+        "NetworkID": id(),
+        "Gateway": GATEWAY,
+        "IPAddress": address,
+        "IPPrefixLen": SUBNET.prefix_len(),
+        "IPv6Gateway": "",
+        "GlobalIPv6Address": "",
+        "GlobalIPv6PrefixLen": 0,
+        "Aliases": names,
+        "DNSNames": names,
+    })
+}
+
+/// Returns the network's description; `None` if it is the real program's to give. Without a cluster of skiff
+/// that is so if the real network is absent, or has the nodes of a real kind.
+pub fn describe(link: &Link<'_>) -> Result<Option<Value>> {
+    let real = link.real;
+    if link.nodes.is_empty() && real.is_installed() {
+        let real_nodes = real.ask(&["ps", "-aq", "--filter", &format!("label={CLUSTER_LABEL}")]);
+        if !has_real(real) || real_nodes.is_ok_and(|ids| !ids.trim().is_empty()) {
+            return Ok(None);
+        }
+    }
+    // An engine that does not run has no containers to add.
+    let _ = adopt(real, &link.base);
+    let member = |name: &str, address: Ipv4Addr| json!({"Name": name, "IPv4Address": format!("{address}/{}", SUBNET.prefix_len()), "IPv6Address": ""});
+    let mut members = BTreeMap::new();
+    for node in link.nodes.iter().filter(|node| node.is_running) {
+        members.insert(node.id.clone(), member(&node.name, node.address));
+    }
+    for name in stored::containers(&link.base)?
+        .values()
+        .filter_map(|known| known.names.first())
+    {
+        if let Some((address, object)) = refresh(link, name)? {
+            members.insert(text(&object["Id"]).to_owned(), member(name, address));
+        }
+    }
+    let mut network = json!({
+        "Name": NAME,
+        "Id": id(),
+        "Scope": "local",
+        "Driver": "bridge",
+        "EnableIPv4": true,
+        "EnableIPv6": false,
+        "IPAM": {"Driver": "default", "Options": {}, "Config": [{"Subnet": SUBNET, "Gateway": GATEWAY}]},
+        "Internal": false,
+        "Containers": members,
+        "Options": {},
+        "Labels": {},
+    });
+    if matches!(real.kind, Engine::Podman) {
+        network["name"] = NAME.into();
+        network["subnets"] = json!([{"subnet": SUBNET, "gateway": GATEWAY}]);
+    }
+    Ok(Some(network))
+}
+
+/// Returns the real program's description of a connected container, with its address in skiff's network.
+pub fn describe_container(link: &Link<'_>, name: &str) -> Result<Option<Value>> {
+    let Some((address, mut object)) = refresh(link, name)? else {
+        return Ok(None);
+    };
+    let names = read_container(&object, &[])?.names;
+    if let Some(settings) = object["NetworkSettings"].as_object_mut() {
+        let networks = settings.entry("Networks").or_insert(Value::Null);
+        networks[NAME] = endpoint(address, &names);
+    }
+    Ok(Some(object))
+}
+
+/// Brings the record of a connected container up to date, and returns its address and its description.
+/// `None` if it is not connected, or if the engine does not have it any more.
+fn refresh(link: &Link<'_>, name: &str) -> Result<Option<(Ipv4Addr, Value)>> {
+    let Some((address, known)) = find(&link.base, name)? else {
+        return Ok(None);
+    };
+    // The record stays, because the engine may only be stopped.
+    let Ok(object) = link.real.inspect(None, &known.names[0]) else {
+        return Ok(None);
+    };
+    let current = read_container(&object, known.names.get(2..).unwrap_or_default())?;
+    if current.names != known.names {
+        // This is a new container with the name of a removed one.
+        stored::disconnect(&link.base, &known.names[0])?;
+        return Ok(None);
+    }
+    if current != known {
+        stored::connect(&link.base, current)?;
+    }
+    Ok(Some((address, object)))
+}
+
+/// Finds a connected container by its name or its ID.
+fn find(base: &Paths, name: &str) -> Result<Option<(Ipv4Addr, Container)>> {
+    let name = name.trim_start_matches('/');
+    Ok(stored::containers(base)?
+        .into_iter()
+        .find(|(_, known)| match &known.names[..] {
+            [own, id, ..] => own == name || name.starts_with(id),
+            _ => false,
+        }))
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// Returns the record for the output of `docker inspect`. Its names are the container's, its short ID and
+/// then the aliases.
+fn read_container(object: &Value, aliases: &[String]) -> Result<Container> {
+    let name = text(&object["Name"]).trim_start_matches('/');
+    ensure!(
+        !name.is_empty() && object["NetworkSettings"].is_object(),
+        "this is not a container"
+    );
+    let id = text(&object["Id"]);
+    let mut names = vec![
+        name.to_owned(),
+        id.get(..SHORT_ID_LENGTH).unwrap_or(name).to_owned(),
+    ];
+    names.extend_from_slice(aliases);
+    let networks = &object["NetworkSettings"]["Networks"];
+    let others = networks.as_object().into_iter().flat_map(|all| all.values());
+    let mut endpoints = [&networks[NAME]].into_iter().chain(others);
+    let published = object["NetworkSettings"]["Ports"]
+        .as_object()
+        .into_iter()
+        .flatten();
+    let ports = published.filter_map(|(port, bindings)| {
+        let addresses = bindings.as_array()?.iter().filter_map(published_address);
+        Some((port.strip_suffix("/tcp")?.parse().ok()?, addresses.min()?))
+    });
+    Ok(Container {
+        names,
+        address: endpoints.find_map(|endpoint| text(&endpoint["IPAddress"]).parse().ok()),
+        ports: ports.collect(),
+    })
+}
+
+fn published_address(binding: &Value) -> Option<SocketAddr> {
+    let address = match text(&binding["HostIp"]).parse::<IpAddr>() {
+        Ok(address) if !address.is_unspecified() => address,
+        _ => Ipv4Addr::LOCALHOST.into(),
+    };
+    Some(SocketAddr::new(address, text(&binding["HostPort"]).parse().ok()?))
+}
+
+pub fn has_real(real: &RealEngine) -> bool {
+    real.ask(&["network", "inspect", NAME]).is_ok()
+}
+
+/// Gives the engine a network `kind`, unless it has one.
+pub fn ensure_real(real: &RealEngine) -> Result<()> {
+    let with_ipv6 = ["network", "create", "--ipv6", "--subnet", REAL_IPV6_SUBNET, NAME];
+    if !has_real(real) && real.ask(&with_ipv6).is_err() {
+        real.ask(&["network", "create", NAME])?;
+    }
+    Ok(())
+}
+
+/// Records the containers that have joined the engine's network `kind` without the link.
+pub fn adopt(real: &RealEngine, base: &Paths) -> Result<()> {
+    for id in real
+        .ask(&["ps", "-q", "--filter", "network=kind"])?
+        .split_whitespace()
+    {
+        if find(base, id)?.is_some() {
+            continue;
+        }
+        let object = real.inspect(None, id)?;
+        let aliases = object["NetworkSettings"]["Networks"][NAME]["Aliases"].as_array();
+        let aliases = Vec::from_iter(aliases.into_iter().flatten().map(|alias| text(alias).to_owned()));
+        // The node of a real kind must not take the name of one of skiff's.
+        if object["Config"]["Labels"][CLUSTER_LABEL].is_null() {
+            stored::connect(base, read_container(&object, &aliases)?)?;
+        }
+    }
+    Ok(())
+}
+
+/// Adopts containers before a command that configures a node's registries. ctlptl connects its registry
+/// through the engine's API, and this command is the only sign of that. Other commands wait for no engine.
+pub fn adopt_for_registries(link: &Link<'_>, command: &[OsString]) {
+    if command
+        .iter()
+        .any(|word| word.to_string_lossy().contains("/etc/containerd"))
+    {
+        // The command needs no engine, and the installed one may not be running.
+        let _ = adopt(link.real, &link.base);
+    }
+}
+
+/// `docker run` and `docker create` with `--network kind`.
+pub fn run_container(link: &Link<'_>) -> Result<i32> {
+    // If the network cannot be created, the real program says what is wrong.
+    let _ = ensure_real(link.real);
+    let is_detach_flag = |word: &str| match word.strip_prefix('-') {
+        Some(rest) if rest.starts_with('-') => word.starts_with("--detach"),
+        Some(letters) => letters.contains('d'),
+        None => false,
+    };
+    if !link
+        .words
+        .iter()
+        .any(|word| is_detach_flag(&word.to_string_lossy()))
+    {
+        return link.pass_on();
+    }
+    let code = link.real.run(link.words)?;
+    if code == 0
+        && let Err(error) = adopt(link.real, &link.base)
+    {
+        warn(&format!(
+            "kind's nodes do not know the container: {}",
+            error_chain(&error)
+        ));
+    }
+    Ok(code)
+}
+
+pub fn connect(link: &Link<'_>, name: &str, aliases: &[String]) -> Result<i32> {
+    ensure!(
+        link.node(name).is_none(),
+        "endpoint with name {name} already exists in network {NAME}"
+    );
+    // The nodes reach the published ports anyway, and rootless podman cannot connect most containers.
+    let _ = ensure_real(link.real).and_then(|()| link.real.ask(link.words));
+    let object = link.real.inspect(None, name)?;
+    let container = read_container(&object, aliases).with_context(|| format!("connect {name:?}"))?;
+    stored::connect(&link.base, container)?;
+    Ok(0)
+}
+
+pub fn disconnect(link: &Link<'_>, name: &str) -> Result<i32> {
+    if link.node(name).is_some() {
+        bail!("skiff's nodes cannot leave their network: use `skiff node partition` to cut one off");
+    }
+    let Some((_, known)) = find(&link.base, name)? else {
+        return link.pass_on();
+    };
+    // The container may be gone, or have never been on the engine's network.
+    let _ = link.real.ask(link.words);
+    stored::disconnect(&link.base, &known.names[0])?;
+    Ok(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_container_is_reached_at_its_published_tcp_ports() {
+        let object = json!({
+            "Id": "0123456789abcdef",
+            "Name": "/registry",
+            "NetworkSettings": {
+                "Networks": {"bridge": {"IPAddress": "172.17.0.2"}, "kind": {"IPAddress": "172.18.0.2"}},
+                "Ports": {
+                    "5000/tcp": [{"HostIp": "0.0.0.0", "HostPort": "5001"}, {"HostIp": "::", "HostPort": "5001"}],
+                    "53/udp": [{"HostIp": "", "HostPort": "53"}],
+                    "80/tcp": null,
+                },
+            },
+        });
+        let expected = Container {
+            names: ["registry", "0123456789ab", "alias"].map(String::from).into(),
+            address: Some([172, 18, 0, 2].into()),
+            ports: [(5000, ([127, 0, 0, 1], 5001).into())].into(),
+        };
+        assert_eq!(read_container(&object, &["alias".into()]).unwrap(), expected);
+        assert!(read_container(&json!({"Id": "an image"}), &[]).is_err());
+    }
+}

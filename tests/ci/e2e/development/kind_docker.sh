@@ -1,0 +1,71 @@
+#!/bin/bash
+# kind_docker.sh ARCHIVE IMAGE: the Docker commands of kind's registry recipe, of ko and of kind's Go library.
+# ARCHIVE is that of examples/hello-image.sh. IMAGE is in a registry, which plays the container `registry`.
+set -euxo pipefail
+is() { [ "$1" = "$2" ]; }
+exits() {
+    local code=0
+    "${@:2}" || code=$?
+    is "$code" "$1"
+}
+address=${2%%/*}
+node=kind-control-plane
+
+mkdir engine
+cat >engine/docker <<ENGINE
+#!/bin/sh
+case "\$*" in
+"inspect registry") echo '[{"Id": "0123456789abcdef", "Name": "/registry", "NetworkSettings": {"Networks": {},
+    "Ports": {"5000/tcp": [{"HostIp": "${address%:*}", "HostPort": "${address#*:}"}]}}}]' ;;
+"ps --format {{.Names}}") echo registry ;;
+"save -- app:latest") cat $PWD/$1 ;;
+ps* | network*) ;;
+*) echo "real: \$*" && exit 7 ;;
+esac
+ENGINE
+chmod +x engine/docker
+PATH=${PATH%%:*}:$PWD/engine:${PATH#*:}
+trap 'kind delete cluster' EXIT
+kind create cluster
+
+is "$(exits 7 docker exec other ls -l)" "real: exec other ls -l"
+is "$(docker ps --format '{{.Names}}' | xargs)" "registry $node"
+is "$(docker ps -a --filter label=io.x-k8s.kind.cluster --format '{{.Label "io.x-k8s.kind.role"}}')" control-plane
+is "https://$(docker port $node 6443)" "$(kubectl config view -o jsonpath='{..server}')"
+is "$(docker inspect -f '{{.NetworkSettings.Networks.kind.IPAddress}}' $node)" \
+    "$(kubectl get node $node -o jsonpath='{.status.addresses[0].address}')"
+is "$(docker exec -e A=1 -w /etc $node sh -c 'echo $A $(cat hostname)')" "1 $node"
+exits 3 docker container exec -t $node sh -c 'test -t 1 && exit 3'
+exits 127 docker exec $node absent
+docker exec $node cat /kind/version | grep '^v1\.'
+
+# A link in the node leads to the node's file, and not to the machine's file of that name.
+echo machine >secret
+docker exec $node sh -c "mkdir -p $PWD && echo node >$PWD/secret && ln -s $PWD /home-link"
+docker cp $node:/home-link/secret copy
+docker cp "$1" $node:/home-link/secret
+is "$(cat copy secret | xargs)" "node machine"
+
+docker exec $node sh -c 'ctr -n k8s.io images import --all-platforms - </home-link/secret'
+docker exec $node ctr --namespace=k8s.io images tag --force 127.0.0.1:5000/hello:v1 kind.local/hello:v2
+docker exec $node crictl images | grep 'kind.local/hello  *v2'
+kubectl run web --image kind.local/hello:v2 --image-pull-policy Never
+kind load docker-image app
+docker exec $node crictl inspecti app | grep app:latest
+
+docker network connect kind registry
+is "$(docker inspect -f '{{.NetworkSettings.Networks.kind.IPPrefixLen}}' registry)" 16
+docker exec $node mkdir -p /etc/containerd/certs.d/mirrored.test
+echo '[host."http://registry:5000"]' | docker exec -i $node cp /dev/stdin /etc/containerd/certs.d/mirrored.test/hosts.toml
+docker exec $node systemctl restart containerd
+docker exec $node crictl pull "mirrored.test/${2#*/}"
+docker exec $node crictl rmi "mirrored.test/${2#*/}"
+docker network disconnect kind registry
+is "$(docker network inspect kind -f '{{range .Containers}}{{.Name}}{{end}}')" $node
+kubectl wait pod/web --for condition=Ready --timeout 60s
+
+docker stop -t 1 $node
+exits 1 docker exec $node true
+docker start $node
+docker exec $node test -f /home-link/secret
+echo passed
