@@ -208,7 +208,7 @@ fn samples() -> [&'static str; 2] {
     [
         "--listen=::1 --port=1 --advertise=10.0.0.1 --virtual-ip=10.0.0.2 --tls-san=a,b --cluster-cidr=10.1.0.0/16,fd00:1::/56 \
          --node-cidr-mask-size=25 --service-cidr=10.2.0.0/16 --cluster-domain=x --load-balancer-pool=10.3.0.1-10.3.0.9,10.4.0.0/30 \
-         --disable=hpa,ingress --class-aliases=false --expose-registry --manifests=/m --tls-min-version=1.2 --audit-policy-file=/p \
+         --disable=hpa,ingress --class-aliases=false --emulated-version=1.35 --expose-registry --manifests=/m --tls-min-version=1.2 --audit-policy-file=/p \
          --audit-log-path=- --audit-log-maxsize=1 --audit-log-maxbackup=2 --audit-log-maxage=3 --authentication-config=/a \
          --acme-directory=https://ca.test --acme-email=a@b.test --acme-domain=b.test --acme-weekly-limit=2 --acme-ca-file=/c \
          --acme-eab-key-id=i --acme-eab-key-file=/k --backup-interval=90m --backup-keep=9 --backup-dir=/b --backup-recipient=r \

@@ -7,7 +7,7 @@
 use serde_json::Value;
 use skiff_resources::validate::Errors;
 
-use self::Addition::{Allowance, Default, Fields, Gate, GateNames, PodSpecGate, Resource};
+use self::Addition::{Allowance, Default, Fields, Gate, GateNames, OmitEmpty, PodSpecGate, Resource};
 use super::limits::{self, Write};
 use crate::profile::Plugin;
 
@@ -24,6 +24,8 @@ pub(super) enum Addition {
     PodSpecGate(fn(&mut Value)),
     /// A value that the server fills in, by group, plural and path.
     Default(&'static str, &'static str, &'static str),
+    /// A list that is left out while it is empty, by group, plural and path. Earlier versions show null.
+    OmitEmpty(&'static str, &'static str, &'static str),
     /// The feature gates behind the other additions, which are on by default.
     GateNames(&'static str),
     /// An admission plugin that runs by default.
@@ -57,6 +59,7 @@ const V1_35: &[Addition] = &[
     Gate("storage.v1.VolumeError", "errorCode"),
     PodSpecGate(limits::drop_image_volumes),
     PodSpecGate(limits::drop_restart_policies),
+    OmitEmpty("resource.k8s.io", "resourceslices", "spec.devices"),
     Addition::Plugin(Plugin::PodTopologyLabels),
 ];
 
@@ -105,10 +108,10 @@ const V1_36: &[Addition] = &[
 
 #[rustfmt::skip]
 const V1_37: &[Addition] = &[
-    GateNames("ClusterTrustBundle ClusterTrustBundleProjection ContainerStopSignals DRADeviceTaintRules \
-        DRAListTypeAttributes DRANodeAllocatableResources GenericWorkload HPAGeneration HPAScaleToZero \
-        ImageVolumeWithDigest MaxUnavailableStatefulSet PodCertificateRequest SELinuxMount \
-        StorageVersionMigrator VolumeLimitScaling"),
+    GateNames("AllowUnsafeMalformedObjectDeletion ClusterTrustBundle ClusterTrustBundleProjection \
+        ContainerStopSignals DRADeviceTaintRules DRAListTypeAttributes DRANodeAllocatableResources \
+        GenericWorkload HPAGeneration HPAScaleToZero ImageVolumeWithDigest MaxUnavailableStatefulSet \
+        PodCertificateRequest SELinuxMount StorageVersionMigrator VolumeLimitScaling"),
     Resource("certificates.k8s.io", "clustertrustbundles"),
     Resource("certificates.k8s.io", "podcertificaterequests"),
     Resource("resource.k8s.io", "devicetaintrules"),
@@ -143,14 +146,14 @@ const V1_37: &[Addition] = &[
     Fields("resource.v1.ResourceSliceSpec", "partitionTypeAttribute skipNodeOperations"),
     Fields("storage.v1.CSINode", "status"),
     Gate("apps.v1.RollingUpdateStatefulSetStrategy", "maxUnavailable"),
-    Gate("core.v1.ContainerStatus", "stopSignal"),
-    Gate("core.v1.Lifecycle", "stopSignal"),
     Gate("core.v1.PodSpec", "schedulingGroup"),
     Gate("core.v1.PodStatus", "nodeAllocatableResourceClaimStatuses"),
     Gate("core.v1.VolumeMountStatus", "volumeStatus"),
     Gate("core.v1.VolumeProjection", "clusterTrustBundle podCertificate"),
+    Gate("meta.v1.DeleteOptions", "ignoreStoreReadErrorWithClusterBreakingPotential"),
     Gate("resource.v1.DeviceAttribute", "bools ints strings versions"),
     Gate("storage.v1.CSIDriverSpec", "preventPodSchedulingIfMissing"),
+    PodSpecGate(limits::drop_stop_signals),
     Default("apps", "statefulsets", "spec.updateStrategy.rollingUpdate.maxUnavailable"),
     Default("autoscaling", "horizontalpodautoscalers", "metadata.generation"),
     Allowance(limits::refuse_scale_to_zero),

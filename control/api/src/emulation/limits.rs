@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use serde_json::Value;
-use skiff_formats::json::{get, get_mut, has, int, list, list_mut, remove, text};
+use skiff_formats::json::{entries, get, get_mut, has, int, list, list_mut, remove, text};
 use skiff_resources::{
     Part, Resource,
     validate::{Errors, Path, names::dns1035_label},
@@ -69,6 +69,18 @@ pub(super) fn drop_restart_policies(spec: &mut Value) {
     for container in list_mut(spec, "initContainers") {
         if !is_sidecar(container) {
             remove(container, "restartPolicy");
+        }
+    }
+}
+
+/// Drops the stop signals of a pod spec's containers, and each `lifecycle` that held nothing else.
+pub(super) fn drop_stop_signals(spec: &mut Value) {
+    for field in CONTAINER_LISTS {
+        for container in list_mut(spec, field) {
+            let had_signal = remove(container, "lifecycle.stopSignal").is_some();
+            if had_signal && entries(container, "lifecycle").next().is_none() {
+                remove(container, "lifecycle");
+            }
         }
     }
 }

@@ -15,7 +15,7 @@ use std::{
 };
 
 use serde_json::Value;
-use skiff_formats::json::{get, get_mut, remove, set, text};
+use skiff_formats::json::{get, get_mut, has, remove, set, text};
 use skiff_resources::{FieldError, Part, Resource, validate::Errors};
 use skiff_schema::{KubernetesVersion, Schema, Subset, openapi::Edition};
 
@@ -134,6 +134,39 @@ impl Emulation {
             }
         }
         self.retain(self.enabled, object);
+    }
+
+    /// Removes the options of a delete that this version ignores.
+    pub(crate) fn drop_disabled_options(&self, options: &mut Value) {
+        if let Some(ty) = skiff_schema::lookup("v1", "DeleteOptions") {
+            self.enabled.retain(options, ty);
+        }
+    }
+
+    /// Prepares an update with the resource's strategy, and drops what this version does not store.
+    pub(crate) fn prepare_update(&self, resource: &Resource, part: Part, new: &mut Value, old: &Value) {
+        // In Kubernetes, only a ResourceSlice gets a new generation for a change that is then dropped.
+        let drops_last = resource.is("resource.k8s.io", "resourceslices");
+        if !drops_last {
+            self.drop_disabled(resource, new);
+        }
+        let prepare = |new: &mut Value| resource.strategy.prepare_update(part, new, old);
+        self.without_later_defaults(resource, new, prepare);
+        if drops_last {
+            self.drop_disabled(resource, new);
+        }
+    }
+
+    /// Adds the nulls that this version shows, to an object in canonical form.
+    pub(crate) fn add_nulls(&self, resource: &Resource, object: &mut Value) {
+        for addition in &self.later {
+            if let Addition::OmitEmpty(group, plural, path) = addition
+                && resource.is(group, plural)
+                && !has(object, path)
+            {
+                set(object, path, Value::Null);
+            }
+        }
     }
 
     /// Returns the errors of a write that only later versions allow. A create has no `old`.

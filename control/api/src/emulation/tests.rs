@@ -41,10 +41,12 @@ fn every_addition_exists_in_the_latest_version_and_not_in_the_one_before_it() {
                         assert_eq!(known.contains(&field), is_gated, "{field:?}");
                     }
                 }
-                Addition::Resource(group, plural) | Addition::Default(group, plural, _) => {
+                Addition::Resource(group, plural)
+                | Addition::Default(group, plural, _)
+                | Addition::OmitEmpty(group, plural, _) => {
                     let has = |rows: &[Arc<Resource>]| rows.iter().any(|row| row.is(group, plural));
                     assert!(has(skiff_resources::table()), "{plural}");
-                    let is_served = matches!(addition, Addition::Default(..));
+                    let is_served = !matches!(addition, Addition::Resource(..));
                     assert_eq!(has(before.resources()), is_served, "{plural}");
                 }
                 Addition::Plugin(plugin) => assert!(!before.has_plugin(plugin)),

@@ -101,6 +101,7 @@ impl Registry {
             if !errors.is_empty() && !self.inherits_errors(ctx, resource, &object, &errors) {
                 return Err(Status::invalid(resource, meta::name(&object), &errors));
             }
+            emulation.add_nulls(resource, &mut object);
             let mut warnings = strategy.warnings(&object);
             warnings.extend_from_slice(&early_warnings);
             let written = if is_service(resource) {

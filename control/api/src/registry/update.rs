@@ -209,6 +209,7 @@ impl Registry {
         } else {
             let is_unchanged = is_same(&old, &new);
             earlier_releases::keep_stored_template(&stored, &old, &mut new);
+            self.emulation().add_nulls(resource, &mut new);
             (is_unchanged, Cow::Borrowed(&new))
         };
         if is_unchanged {
@@ -269,10 +270,9 @@ impl Registry {
             ..Attributes::update(self, ctx, resource, part, old)
         };
         self.admission.mutate(&attributes, new).await?;
-        emulation.drop_disabled(resource, new);
         owners::deduplicate(ctx, new, Stage::Admitted);
         resource.keep_metadata(part, new, old);
-        emulation.without_later_defaults(resource, new, |new| strategy.prepare_update(part, new, old));
+        emulation.prepare_update(resource, part, new, old);
         canonical::normalize(new);
         errors.extend(resource.validate_update(part, new, old));
         errors.extend(emulation.errors(resource, part, new, Some(old)));

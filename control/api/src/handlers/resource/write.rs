@@ -59,6 +59,7 @@ pub(super) async fn patch(
 
 /// The options of a delete: the body, with query parameters filling in.
 fn delete_options(
+    app: &App,
     ctx: &RequestContext,
     parts: &Parts,
     bytes: &[u8],
@@ -80,6 +81,7 @@ fn delete_options(
             value["preconditions"][field] = wanted.into();
         }
     }
+    app.registry.emulation().drop_disabled_options(&mut value);
     Ok((DeleteOptions::from_value(&value)?, asks_dry_run(&value)?))
 }
 
@@ -99,7 +101,7 @@ pub(super) async fn delete(app: &App, call: Call, resource: &Resource) -> Result
     let info = call.info.clone();
     let target = target(&info, resource);
     let (parts, bytes) = split(call, resource).await?;
-    let (options, dry) = delete_options(&ctx, &parts, &bytes)?;
+    let (options, dry) = delete_options(app, &ctx, &parts, &bytes)?;
     ctx.dry_run |= dry;
     if options.is_unsafe() {
         authorize_unsafe_delete(app, &ctx, &info)?;
@@ -136,7 +138,7 @@ pub(super) async fn delete_collection(
     let info = call.info.clone();
     let namespace = target(&info, resource).namespace;
     let (parts, bytes) = split(call, resource).await?;
-    let (options, dry) = delete_options(&ctx, &parts, &bytes)?;
+    let (options, dry) = delete_options(app, &ctx, &parts, &bytes)?;
     ctx.dry_run |= dry;
     let (bytes, warning) = app
         .registry
