@@ -79,11 +79,11 @@ fn only_a_claimed_directory_is_a_cluster_of_kind() {
 #[test]
 fn the_link_replaces_no_file() {
     let dir = tempfile::tempdir().unwrap();
-    super::link(&dir.path().join("new")).unwrap();
-    super::link(&dir.path().join("new")).unwrap();
+    super::link(&dir.path().join("new"), false).unwrap();
+    super::link(&dir.path().join("new"), false).unwrap();
     let real = dir.path().join("kind");
     fs::write(&real, "real").unwrap();
-    assert!(super::link(dir.path()).is_err());
+    assert!(super::link(dir.path(), false).is_err());
     assert_eq!(fs::read_to_string(real).unwrap(), "real");
 }
 
