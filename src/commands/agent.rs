@@ -105,8 +105,12 @@ pub fn run(
     let balances_localhost = process::has_monitor(&paths.run) && config.lan.is_none();
     config.loopback = settings.node.loopback(is_api_on_loopback, balances_localhost);
     config.registries = registries;
-    if let Some(profile) = crate::topology::profile_of(paths)? {
-        config.mounts = profile.mounts.into_iter().map(Into::into).collect();
+    config.machine = crate::topology::profile_of(paths)?.map(crate::local_nodes::machine::config);
+    if crate::topology::is_of_kind(paths)? {
+        config.system_logs = Some(skiff_node_agent::SystemLogs {
+            server: crate::monitor::log_file(paths, "server"),
+            agent: crate::monitor::log_file(paths, "agent"),
+        });
     }
     // An installed node has no other cluster to share with, and keeps its images anyway.
     if process::has_monitor(&paths.run) {

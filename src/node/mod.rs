@@ -90,7 +90,7 @@ pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &FixedSettings) -> sk
         lan: crate::topology::attachment(paths),
         labels: node.node_label.clone(),
         taints: node.node_taint.clone(),
-        mounts: Vec::new(),
+        machine: None,
         cluster_domain: fixed.cluster_domain.clone(),
         cluster_dns: dns_address(fixed.service_cidr.v4),
         resolv_conf: node.resolv_conf(),
@@ -123,6 +123,7 @@ pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &FixedSettings) -> sk
         registries: skiff_image::Registries::default(),
         image_cache: None,
         is_temporary: false,
+        system_logs: None,
     }
 }
 

@@ -153,8 +153,8 @@ impl Loader {
         Some((self.parse)(self.valid.as_ref()?, &self.cluster).ok()?.0)
     }
 
-    /// Keeps and saves the configuration if it is valid, and returns whether it is. All its faults are reported
-    /// as one problem.
+    /// Keeps and saves the configuration if it is valid, and returns whether it is. All its faults are
+    /// reported as one problem.
     fn load(&mut self, map: ConfigMap) -> (bool, Option<Problem>) {
         let name = self.name;
         let uid = map.metadata.uid.unwrap_or_default();

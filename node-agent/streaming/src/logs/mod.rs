@@ -337,7 +337,7 @@ impl Files {
         Ok(())
     }
 
-    /// Skips all but the last `lines` of the wanted lines. It reads the whole log, which rotation keeps small.
+    /// Skips all but the last `lines` of the wanted lines. It reads the whole log, which is small.
     async fn keep_last_wanted(&mut self, lines: usize, is_wanted: &LineFilter) -> io::Result<()> {
         // Each start is the number of a file and an offset in it.
         let mut starts = VecDeque::new();
