@@ -1,7 +1,7 @@
 //! The network `kind`, which joins the nodes of a user's kind clusters and the containers connected to it.
 //!
-//! Its addresses are on the machine's loopback, because an ordinary user cannot add routes. Each cluster has a
-//! /24 of it. The first /24 has the gateway, which is the machine, and the containers.
+//! Its addresses are on the machine's loopback, because an ordinary user cannot add routes. Each cluster has
+//! a /24 of it. The first /24 has the gateway, which is the machine, and the containers.
 
 use std::{collections::BTreeMap, fs, net::Ipv4Addr, os::unix::net::UnixStream, path::Path};
 

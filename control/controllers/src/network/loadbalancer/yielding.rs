@@ -1,5 +1,5 @@
-//! Leaves a Service to another controller, in a cluster whose pool is part of a larger network. Scripts install
-//! MetalLB into kind clusters, and give their Services no class. No I/O.
+//! Leaves a Service to another controller, in a cluster whose pool is part of a larger network. Scripts
+//! install MetalLB into kind clusters, and give their Services no class. No I/O.
 //!
 //! The condition [`FROM_POOL`] names the address that this controller has given. Any other address in the
 //! status is another controller's, and so is the removal of this one.
