@@ -57,7 +57,12 @@ pub fn networks(link: &Link<'_>, args: &ListArgs) -> Result<i32> {
     // The real program lists its network of that name.
     if is_listed && !link.nodes.is_empty() && !network::has_real(link.real) {
         rows.push(Row {
-            fields: json!({"ID": shown_id(&network::id(), args), "Name": network::NAME, "Driver": "bridge", "Scope": "local"}),
+            fields: json!({
+                "ID": shown_id(&network::id(), args),
+                "Name": network::NAME,
+                "Driver": "bridge",
+                "Scope": "local",
+            }),
             labels: json!({}),
         });
     }

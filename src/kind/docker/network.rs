@@ -65,7 +65,10 @@ pub fn describe(link: &Link<'_>) -> Result<Option<Value>> {
     }
     // An engine that does not run has no containers to add.
     let _ = adopt(real, &link.base);
-    let member = |name: &str, address: Ipv4Addr| json!({"Name": name, "IPv4Address": format!("{address}/{}", SUBNET.prefix_len()), "IPv6Address": ""});
+    let member = |name: &str, address: Ipv4Addr| {
+        let address = format!("{address}/{}", SUBNET.prefix_len());
+        json!({"Name": name, "IPv4Address": address, "IPv6Address": ""})
+    };
     let mut members = BTreeMap::new();
     for node in link.nodes.iter().filter(|node| node.is_running) {
         members.insert(node.id.clone(), member(&node.name, node.address));
@@ -201,6 +204,21 @@ pub fn ensure_real(real: &RealEngine) -> Result<()> {
     Ok(())
 }
 
+/// Records a container. If the network is full, it first forgets those that the engine has removed.
+fn record(real: &RealEngine, base: &Paths, container: Container) -> Result<()> {
+    if stored::connect(base, container.clone()).is_ok() {
+        return Ok(());
+    }
+    for known in stored::containers(base)?.values() {
+        if let Some(name) = known.names.first()
+            && real.inspect(None, name).is_err()
+        {
+            stored::disconnect(base, name)?;
+        }
+    }
+    stored::connect(base, container).map(drop)
+}
+
 /// Records the containers that have joined the engine's network `kind` without the link.
 pub fn adopt(real: &RealEngine, base: &Paths) -> Result<()> {
     for id in real
@@ -215,7 +233,7 @@ pub fn adopt(real: &RealEngine, base: &Paths) -> Result<()> {
         let aliases = Vec::from_iter(aliases.into_iter().flatten().map(|alias| text(alias).to_owned()));
         // The node of a real kind must not take the name of one of skiff's.
         if object["Config"]["Labels"][CLUSTER_LABEL].is_null() {
-            stored::connect(base, read_container(&object, &aliases)?)?;
+            record(real, base, read_container(&object, &aliases)?)?;
         }
     }
     Ok(())
@@ -270,7 +288,7 @@ pub fn connect(link: &Link<'_>, name: &str, aliases: &[String]) -> Result<i32> {
     let _ = ensure_real(link.real).and_then(|()| link.real.ask(link.words));
     let object = link.real.inspect(None, name)?;
     let container = read_container(&object, aliases).with_context(|| format!("connect {name:?}"))?;
-    stored::connect(&link.base, container)?;
+    record(link.real, &link.base, container)?;
     Ok(0)
 }
 
@@ -299,7 +317,10 @@ mod tests {
             "NetworkSettings": {
                 "Networks": {"bridge": {"IPAddress": "172.17.0.2"}, "kind": {"IPAddress": "172.18.0.2"}},
                 "Ports": {
-                    "5000/tcp": [{"HostIp": "0.0.0.0", "HostPort": "5001"}, {"HostIp": "::", "HostPort": "5001"}],
+                    "5000/tcp": [
+                        {"HostIp": "0.0.0.0", "HostPort": "5001"},
+                        {"HostIp": "::", "HostPort": "5001"},
+                    ],
                     "53/udp": [{"HostIp": "", "HostPort": "53"}],
                     "80/tcp": null,
                 },

@@ -109,8 +109,10 @@ impl Node {
         let ports =
             Value::from_iter(ports.map(|(port, all)| (port, Value::from_iter(all.into_iter().map(binding)))));
         let mounts = self.profile.mounts.iter().map(|mount| {
-            json!({"Type": "bind", "Source": mount.source, "Destination": mount.at, "RW": !mount.is_read_only})
+            let is_writable = !mount.is_read_only;
+            json!({"Type": "bind", "Source": mount.source, "Destination": mount.at, "RW": is_writable})
         });
+        let endpoint = network::endpoint(self.address, std::slice::from_ref(&self.name));
         json!({
             "Id": self.id,
             "Name": format!("/{}", self.name),
@@ -127,7 +129,7 @@ impl Node {
             "NetworkSettings": {
                 "IPAddress": "",
                 "Ports": ports,
-                "Networks": {network::NAME: network::endpoint(self.address, std::slice::from_ref(&self.name))},
+                "Networks": {network::NAME: endpoint},
             },
         })
     }

@@ -119,7 +119,13 @@ fn list(name: Option<&str>) -> Result<Vec<Image>> {
 }
 
 fn describe(image: &Image) -> Value {
-    json!({"id": image.id, "repoTags": image.tags, "repoDigests": image.digests, "size": image.size.to_string(), "pinned": false})
+    json!({
+        "id": image.id,
+        "repoTags": image.tags,
+        "repoDigests": image.digests,
+        "size": image.size.to_string(),
+        "pinned": false,
+    })
 }
 
 fn table(images: &[Image], has_whole_ids: bool) -> Vec<Vec<String>> {
