@@ -72,8 +72,8 @@ pub use peers::Peers;
 pub use progress::Progress;
 pub use readers::{Claim, Reader, SecretId};
 pub use registry::{
-    Answers, ListenerCheck, Mirrors, Registries, RegistriesError, TlsSettings, check_mirror, check_registry,
-    unverified_addresses,
+    Answers, ListenerCheck, Mirrors, NodeFiles, Registries, RegistriesError, TlsSettings, check_mirror,
+    check_registry, unverified_addresses,
 };
 use scratch::Scratch;
 pub use survey::{PendingSurvey, Survey};
@@ -253,6 +253,7 @@ pub struct ImageStore {
     inner: Arc<Inner>,
     peers: Option<Arc<dyn Peers>>,
     listeners: Option<Arc<dyn ListenerCheck>>,
+    node_files: Option<NodeFiles>,
     /// The namespace that pulls are made for; empty for a command.
     namespace: Arc<str>,
 }
@@ -316,6 +317,7 @@ impl ImageStore {
             inner: Arc::new(inner),
             peers: None,
             listeners: None,
+            node_files: None,
             namespace: "".into(),
         })
     }
@@ -334,6 +336,15 @@ impl ImageStore {
     pub fn with_listener_check(self, listeners: Arc<dyn ListenerCheck>) -> Self {
         Self {
             listeners: Some(listeners),
+            ..self
+        }
+    }
+
+    /// Makes pulls follow the files of a kind node.
+    #[must_use]
+    pub fn with_node_files(self, files: NodeFiles) -> Self {
+        Self {
+            node_files: Some(files),
             ..self
         }
     }

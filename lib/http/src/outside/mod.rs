@@ -1,5 +1,7 @@
 //! The client of registries, buckets, certificate authorities, OIDC issuers and downloads.
 
+mod hosts;
+mod machine;
 mod proxy;
 #[cfg(test)]
 mod tests;
@@ -12,7 +14,11 @@ use reqwest::{
 use rustls::ClientConfig;
 use url::Url;
 
-use self::proxy::Proxies;
+pub use self::{hosts::Hosts, machine::reach_machine_through};
+use self::{
+    machine::{LoopbackOnly, Machine},
+    proxy::Proxies,
+};
 use crate::BodyError;
 
 /// The limits of a [`Client`].
@@ -120,6 +126,7 @@ fn redirects(most: usize, proxies: Arc<Proxies>) -> Policy {
 #[derive(Clone)]
 pub struct Client {
     inner: reqwest::Client,
+    machine: Option<Machine>,
     tls: Arc<ClientConfig>,
     proxies: Arc<Proxies>,
     connect_timeout: Duration,
@@ -129,29 +136,52 @@ pub struct Client {
 impl Client {
     /// Creates a client that obeys the proxy variables of this process. `tls` comes from `skiff_socket::tls`.
     pub fn new(tls: ClientConfig, options: Options) -> Result<Self, Error> {
-        let proxies =
-            Proxies::from_variables(|name| Some(std::env::var_os(name)?.to_string_lossy().into_owned()));
-        Self::with_proxies(tls, options, proxies)
+        Self::with_hosts(tls, options, Hosts::default())
     }
 
-    fn with_proxies(tls: ClientConfig, options: Options, proxies: Proxies) -> Result<Self, Error> {
+    /// Creates a client like [`Self::new`], which looks names up in `hosts` first, except those of proxies.
+    pub fn with_hosts(tls: ClientConfig, options: Options, hosts: Hosts) -> Result<Self, Error> {
+        let proxies =
+            Proxies::from_variables(|name| Some(std::env::var_os(name)?.to_string_lossy().into_owned()));
+        Self::with_proxies(tls, options, hosts, proxies)
+    }
+
+    fn with_proxies(
+        tls: ClientConfig,
+        options: Options,
+        mut hosts: Hosts,
+        proxies: Proxies,
+    ) -> Result<Self, Error> {
+        // The author of `hosts` must not get the user's login for a proxy.
+        for name in proxies.names() {
+            hosts.remove(name);
+        }
         let proxies = Arc::new(proxies);
-        let chooser = Arc::clone(&proxies);
-        // A URL whose proxy cannot be used never gets here: `execute` and `redirects` refuse it.
-        let proxy = Proxy::custom(move |url| chooser.choose(url).ok().flatten().cloned());
-        let builder = Self::builder(&tls, proxy)
-            .connect_timeout(options.connect_timeout)
-            .https_only(options.is_https_only);
-        let builder = match options.deadline {
-            Deadline::Total(time) => builder.timeout(time),
-            Deadline::Silence(time) => builder.read_timeout(time),
+        let builder = || {
+            let chooser = Arc::clone(&proxies);
+            // A URL whose proxy cannot be used never gets here: `execute` and `redirects` refuse it.
+            let proxy = Proxy::custom(move |url| chooser.choose(url).ok().flatten().cloned());
+            let builder = Self::builder(&tls, proxy)
+                .connect_timeout(options.connect_timeout)
+                .https_only(options.is_https_only);
+            let builder = match options.deadline {
+                Deadline::Total(time) => builder.timeout(time),
+                Deadline::Silence(time) => builder.read_timeout(time),
+            };
+            match options.max_redirects {
+                0 => builder,
+                most => builder.redirect(redirects(most, Arc::clone(&proxies))),
+            }
         };
-        let builder = match options.max_redirects {
-            0 => builder,
-            most => builder.redirect(redirects(most, Arc::clone(&proxies))),
-        };
+        let mut machine = None;
+        if let Some(runtime) = machine::runtime() {
+            let client = builder().dns_resolver(LoopbackOnly(hosts.clone())).build();
+            let client = client.map_err(Error::Setup)?;
+            machine = Some(Machine { runtime, client });
+        }
         Ok(Self {
-            inner: builder.build().map_err(Error::Setup)?,
+            inner: builder().dns_resolver(hosts).build().map_err(Error::Setup)?,
+            machine,
             tls: Arc::new(tls),
             proxies,
             connect_timeout: options.connect_timeout,
@@ -182,8 +212,8 @@ impl Client {
     /// Sends a request that has been built, and returns a response of any status.
     pub async fn execute(&self, request: Request) -> Result<Response, Error> {
         let url = request.url().clone();
-        self.proxies.choose(&url)?;
-        let error = match self.inner.execute(request).await {
+        let peer = self.proxies.choose(&url)?.unwrap_or(&url);
+        let error = match self.deliver(request, peer).await {
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
@@ -195,6 +225,18 @@ impl Client {
             return Err(Error::ProxyRefused { route, status });
         }
         Err(self.transport_error(error, &url))
+    }
+
+    /// Sends a request whose connection goes to `peer`: in this network namespace, or else on the machine.
+    async fn deliver(&self, request: Request, peer: &Url) -> reqwest::Result<Response> {
+        let Some(machine) = &self.machine else {
+            return self.inner.execute(request).await;
+        };
+        let (request, spare) = machine::with_spare(request);
+        match self.inner.execute(request).await {
+            Err(error) => machine.retry(spare, peer, error).await,
+            answered => answered,
+        }
     }
 
     /// Asks the proxy once more for a tunnel to `url`, because reqwest discards the status of a refusal.

@@ -79,6 +79,12 @@ impl Proxies {
         }
     }
 
+    /// Returns the host names of the proxies.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        let settings = self.http.iter().chain(&self.https);
+        settings.filter_map(|setting| setting.url.as_ref()?.domain())
+    }
+
     fn setting_for(&self, url: &Url) -> Option<&Setting> {
         let proxy = match url.scheme() {
             "http" => self.http.as_ref()?,

@@ -38,7 +38,7 @@ async fn serve(response: &'static str) -> (String, mpsc::UnboundedReceiver<Strin
 async fn get(proxy: &str, url: &str) -> Result<Vec<u8>, Error> {
     let tls = Authorities::only(Vec::new()).client().with_no_client_auth();
     let proxies = Proxies::from_variables(|name| name.starts_with("HTTP").then(|| proxy.to_owned()));
-    let client = Client::with_proxies(tls, OPTIONS, proxies)?;
+    let client = Client::with_proxies(tls, OPTIONS, Hosts::default(), proxies)?;
     let response = client.send(client.request(Method::GET, url)).await?;
     Ok(client.read(response, 4).await?.into_body())
 }
@@ -87,7 +87,7 @@ async fn a_redirect_does_not_go_around_a_malformed_proxy() {
         max_redirects: 1,
         ..OPTIONS
     };
-    let client = Client::with_proxies(tls, options, proxies).unwrap();
+    let client = Client::with_proxies(tls, options, Hosts::default(), proxies).unwrap();
     let refused = client
         .send(client.request(Method::GET, format!("http://{server}")))
         .await;
@@ -103,4 +103,35 @@ async fn a_body_is_limited() {
     let (server, _heads) = serve("HTTP/1.1 200 \r\n\r\nlarge").await;
     let refused = get("", &format!("http://{server}")).await;
     assert!(matches!(refused, Err(Error::TooLong { limit: 4, .. })));
+}
+
+#[tokio::test]
+async fn a_hosts_file_leads_to_a_server_but_not_away_from_a_proxy() {
+    let (address, mut heads) = serve("HTTP/1.1 204 No Content\r\n\r\n").await;
+    let at = |name| format!("http://{}", address.replace("127.0.0.1", name));
+    let hosts = Hosts::parse("127.0.0.1 a.test\n127.0.0.2 localhost");
+    for (proxy, start) in [(None, "GET / "), (Some(at("localhost")), "GET http://a.test:")] {
+        let tls = Authorities::only(Vec::new()).client().with_no_client_auth();
+        let proxies = Proxies::from_variables(|name| match name {
+            "HTTP_PROXY" => proxy.clone(),
+            _ => None,
+        });
+        let client = Client::with_proxies(tls, OPTIONS, hosts.clone(), proxies).unwrap();
+        client
+            .send(client.request(Method::GET, at("a.test")))
+            .await
+            .unwrap();
+        assert!(heads.recv().await.unwrap().starts_with(start));
+    }
+}
+
+#[tokio::test]
+async fn the_spare_of_a_request_that_was_not_sent_has_its_whole_stream() {
+    let mut request = Request::new(Method::PUT, "http://a.test".parse().unwrap());
+    let stream = http_body_util::Full::new(bytes::Bytes::from("data"));
+    *request.body_mut() = Some(reqwest::Body::wrap(stream));
+    let (unsent, mut spare) = machine::with_spare(request);
+    drop(unsent);
+    let body = crate::read_body(spare.body_mut().take().unwrap(), 4).await;
+    assert_eq!(body.unwrap(), b"data");
 }

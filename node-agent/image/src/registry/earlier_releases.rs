@@ -28,17 +28,13 @@ impl ImageStore {
 /// Returns whether the user has a login or a client certificate for a source of this image that pods may not
 /// use. After a refusal, it is enough that pods may use none.
 async fn needs_loan(store: &ImageStore, reference: &Reference, has_refused: bool) -> Result<bool, Error> {
-    let pull = Pull {
-        store,
-        reference,
-        keyring: &Keyring::default(),
-        progress: &Progress::default(),
-    };
-    let mirrors = pull.mirrors();
-    for mirror in mirrors.iter().map(Some).chain([None]) {
-        let (location, repository) = pull.locate(mirror)?;
+    let keyring = Keyring::default();
+    let progress = Progress::default();
+    let pull = Pull::new(store, reference, &keyring, &progress);
+    for route in pull.routes() {
+        let location = pull.locate(&route)?;
         let host = canonical_host(&location.host);
-        let scope = location.repository(repository);
+        let scope = location.repository(&route.repository);
         if has_unlent_login(store, &host, &scope).await {
             return Ok(true);
         }

@@ -11,11 +11,11 @@ use std::{
 
 use reqwest::{
     Method, Request, RequestBuilder, Response, StatusCode, Url,
-    header::{AUTHORIZATION, CONTENT_TYPE, LOCATION, RETRY_AFTER},
+    header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, LOCATION, RETRY_AFTER},
 };
 use serde_json::Value;
 pub use skiff_http::outside::authority;
-use skiff_http::outside::{self, Client, Deadline, Options};
+use skiff_http::outside::{self, Client, Deadline, Hosts, Options};
 
 use super::{endpoint::Endpoint, listeners::ListenerCheck, tls};
 use crate::manifest::MAX_DOCUMENT_BYTES;
@@ -164,6 +164,13 @@ impl Backoff {
 /// The connections of one pull to one endpoint, its token service and the servers that it redirects to.
 pub struct Http {
     pub client: Client,
+    /// The names that the client resolves first.
+    pub names: Hosts,
+    /// Further headers, which only the server at `root` gets. Those of a request replace them.
+    pub headers: HeaderMap,
+    root: Url,
+    /// The files that also apply to other servers.
+    common_files: tls::TlsFiles,
     /// Until then a failure to connect is final, so that the next endpoint is tried without delay.
     has_answered: AtomicBool,
     listeners: Option<Arc<dyn ListenerCheck>>,
@@ -177,13 +184,20 @@ impl Http {
     pub async fn new(
         endpoint: &Endpoint,
         files: tls::TlsFiles,
+        names: Hosts,
         listeners: Option<Arc<dyn ListenerCheck>>,
     ) -> anyhow::Result<Self> {
         let verifies = tls::verifies(endpoint, &files);
+        let common_files = files.common();
+        let root = endpoint.root.clone();
         let endpoint = endpoint.clone();
         let tls = tokio::task::spawn_blocking(move || tls::config(&endpoint, &files)).await??;
         Ok(Self {
-            client: Client::new(tls, CLIENT_OPTIONS)?,
+            client: Client::with_hosts(tls, CLIENT_OPTIONS, names.clone())?,
+            names,
+            headers: HeaderMap::new(),
+            root,
+            common_files,
             has_answered: AtomicBool::new(false),
             listeners,
             verifies,
@@ -198,7 +212,8 @@ impl Http {
             root: url.clone(),
             verify: true,
         };
-        Self::new(&endpoint, tls::TlsFiles::default(), self.listeners.clone()).await
+        let files = self.common_files.clone();
+        Self::new(&endpoint, files, self.names.clone(), self.listeners.clone()).await
     }
 
     /// Sends a request and follows its redirects. Returns the last response, of any status.
@@ -225,6 +240,10 @@ impl Http {
                 *request.url_mut() = url.clone();
                 if !is_trusted {
                     request.headers_mut().remove(AUTHORIZATION);
+                }
+                if may_receive_credentials(&self.root, &url) {
+                    let own = std::mem::replace(request.headers_mut(), self.headers.clone());
+                    request.headers_mut().extend(own);
                 }
                 if is_get {
                     *request.method_mut() = Method::GET;
@@ -266,7 +285,7 @@ impl Http {
         let port = url.port_or_known_default().unwrap_or_default();
         // If the name does not resolve, the request either fails in the same way or goes to a proxy. Its
         // response is checked too.
-        let resolved = tokio::net::lookup_host(format!("{host}:{port}")).await;
+        let resolved = self.names.lookup(host, port).await;
         let addresses: Vec<_> = resolved.into_iter().flatten().collect();
         self.check_listeners(url, addresses).await
     }

@@ -1,7 +1,7 @@
 //! Pulling from registries (distribution-spec).
 //!
-//! A pull tries each mirror and then the registry; for each of them its endpoints (`endpoint.rs`); for each
-//! endpoint the matching credentials and then none. One such try is a `Puller`.
+//! A pull tries each mirror and then the registry (`route.rs`); for each of them its endpoints
+//! (`endpoint.rs`); for each endpoint the matching credentials and then none. One such try is a `Puller`.
 
 mod access;
 mod auth;
@@ -13,12 +13,14 @@ mod http;
 mod listeners;
 #[cfg(test)]
 pub(crate) mod mock;
+mod node;
 #[cfg(test)]
 mod outage_tests;
 #[cfg(test)]
 mod reader_tests;
 #[cfg(test)]
 mod reuse_tests;
+mod route;
 mod session;
 mod settings;
 #[cfg(test)]
@@ -28,31 +30,28 @@ mod tls;
 mod turn_tests;
 
 use reqwest::StatusCode;
-use skiff_protocol::image::Access;
-use skiff_support::remedy;
 
 pub use self::{
     access::Answers,
     endpoint::{check_mirror, check_registry},
     file::RegistriesError,
     listeners::{ListenerCheck, unverified_addresses},
+    node::NodeFiles,
     settings::{Mirrors, Registries, TlsSettings},
 };
 use self::{
-    access::Source,
-    endpoint::{Endpoint, Location},
+    endpoint::Endpoint,
     http::{Http, RequestError},
+    node::NodeSettings,
+    route::{Route, SourceAttempts},
     session::Session,
-    tls::TlsFiles,
 };
 use crate::{
-    BlobKey, Credentials, Error, Image, ImageStore, Keyring, LoginSharing, Progress, Reader, Reference,
-    credentials::node_logins,
+    BlobKey, Credentials, Error, Image, ImageStore, Keyring, Progress, Reader, Reference,
     fetch::LayerSource,
     index::Names,
     manifest::{self, Descriptor, ImageConfig, Manifest, Search, Step},
     peers::Share,
-    reference::canonical_host,
 };
 
 /// Pulls an image from the mirrors of its registry, or from the registry itself.
@@ -64,23 +63,14 @@ pub async fn pull(
     answers: &mut Answers,
 ) -> Result<Image, Error> {
     let _turn = store.pull_turn(&reference.whole()).await;
-    let pull = Pull {
-        store,
-        reference,
-        keyring,
-        progress,
-    };
+    let pull = Pull::new(store, reference, keyring, progress);
     pull.try_sources::<WholeImage>(answers).await
 }
 
 /// Asks the sources of [`pull`] for the digest of a name.
 pub async fn resolve(store: &ImageStore, reference: &Reference, keyring: &Keyring) -> Result<String, Error> {
-    let pull = Pull {
-        store,
-        reference,
-        keyring,
-        progress: &Progress::default(),
-    };
+    let progress = Progress::default();
+    let pull = Pull::new(store, reference, keyring, &progress);
     pull.try_sources::<DigestOnly>(&mut Answers::default()).await
 }
 
@@ -88,6 +78,8 @@ pub async fn resolve(store: &ImageStore, reference: &Reference, keyring: &Keyrin
 #[async_trait::async_trait]
 trait Goal {
     type Output: Send;
+    /// Whether the work goes beyond resolving the name.
+    const FETCHES_CONTENT: bool;
 
     /// Does the work. Also returns the digests that the name leads to, outermost first.
     async fn reach(puller: &Puller<'_>) -> Result<(Self::Output, Vec<String>), Error>;
@@ -98,6 +90,7 @@ struct WholeImage;
 #[async_trait::async_trait]
 impl Goal for WholeImage {
     type Output = Image;
+    const FETCHES_CONTENT: bool = true;
 
     async fn reach(puller: &Puller<'_>) -> Result<(Image, Vec<String>), Error> {
         puller.pull().await
@@ -109,6 +102,7 @@ struct DigestOnly;
 #[async_trait::async_trait]
 impl Goal for DigestOnly {
     type Output = String;
+    const FETCHES_CONTENT: bool = false;
 
     async fn reach(puller: &Puller<'_>) -> Result<(String, Vec<String>), Error> {
         let session = &puller.session;
@@ -128,53 +122,81 @@ impl Goal for DigestOnly {
     }
 }
 
+#[derive(Clone, Copy)]
 struct Pull<'a> {
     store: &'a ImageStore,
     reference: &'a Reference,
     keyring: &'a Keyring,
     progress: &'a Progress,
+    /// The settings in the files of a kind node.
+    node: Option<&'a NodeSettings>,
+    /// The digest in the name, or the one that another source has given its tag.
+    digest: Option<&'a str>,
 }
 
-/// A mirror of an image.
-struct Mirror<'a> {
-    address: &'a str,
-    /// Whether a path in the address is the root of the API.
-    is_root: bool,
-    /// The name of the image's repository there.
-    repository: String,
-}
+impl<'a> Pull<'a> {
+    fn new(
+        store: &'a ImageStore,
+        reference: &'a Reference,
+        keyring: &'a Keyring,
+        progress: &'a Progress,
+    ) -> Self {
+        Self {
+            store,
+            reference,
+            keyring,
+            progress,
+            node: None,
+            digest: reference.digest(),
+        }
+    }
 
-/// The tries at one mirror, or at the registry itself.
-struct SourceAttempts<'a> {
-    location: &'a Location,
-    source: Source,
-    /// The name of the repository at this source.
-    repository: &'a str,
-    tls: TlsFiles,
-    /// For a mirror, the registry that it stands in for.
-    upstream: Option<&'a str>,
-    /// The credentials to try, each with its reader unless every pod of the node has them.
-    credentials: Vec<(Credentials, Option<Reader>)>,
-    access: Access,
-}
-
-impl Pull<'_> {
     /// Tries the mirrors of the registry, then the registry itself.
-    async fn try_sources<G: Goal>(&self, answers: &mut Answers) -> Result<G::Output, Error> {
+    async fn try_sources<G: Goal>(self, answers: &mut Answers) -> Result<G::Output, Error> {
+        let mut node = None;
+        if let Some(files) = self.store.node_files.clone() {
+            let registry = self.reference.registry().to_owned();
+            let read = move |_: &ImageStore| NodeSettings::read(files, &registry);
+            let settings = self.store.on_disk(read).await;
+            node = Some(settings.map_err(|error| self.broken("read the settings", error))?);
+        }
+        let node = node.as_ref();
+        let pull = Pull { node, ..self };
+        let is_divided = |route: &Route<'_>| route.can_resolve() != route.can_pull();
+        if pull.digest.is_some() || !G::FETCHES_CONTENT || !pull.routes().iter().any(is_divided) {
+            return pull.try_routes::<G>(answers).await;
+        }
+        let digest = pull.try_routes::<DigestOnly>(answers).await?;
+        let pinned = crate::parse(&format!("{}@{digest}", crate::repository(self.reference)))?;
+        let digest = pinned.digest();
+        Pull { digest, ..pull }.try_routes::<G>(answers).await
+    }
+
+    /// Tries the routes that may resolve the tag, or else serve the digest.
+    async fn try_routes<G: Goal>(&self, answers: &mut Answers) -> Result<G::Output, Error> {
         let reference = self.reference;
+        let mut routes = self.routes();
+        routes.retain(|route| match self.digest {
+            Some(_) => route.can_pull(),
+            None => route.can_resolve(),
+        });
+        let Some((last, mirrors)) = routes.split_last() else {
+            let error = anyhow::anyhow!("the node's hosts.toml needs the capabilities pull and resolve");
+            return Err(self.broken("choose a host", error));
+        };
         let mut failures = Vec::new();
-        for mirror in self.mirrors() {
-            match self.try_source::<G>(Some(&mirror), answers).await {
+        for mirror in mirrors {
+            match self.try_route::<G>(mirror, answers).await {
                 Ok(output) => return Ok(output),
                 Err(error) => {
                     let reason = format!("{:#}", anyhow::Error::new(error));
                     tracing::warn!(%reference, mirror = mirror.address, error = reason, "mirror failed");
-                    failures.push((mirror.address.to_owned(), reason));
+                    failures.push((mirror.address.clone(), reason));
                 }
             }
         }
         answers.is_outage = false;
-        self.try_source::<G>(None, answers).await.map_err(|error| {
+        self.try_route::<G>(last, answers).await.map_err(|error| {
             failures
                 .into_iter()
                 .rfold(error, |source, (mirror, reason)| Error::Mirror {
@@ -185,142 +207,58 @@ impl Pull<'_> {
         })
     }
 
-    /// Returns the mirrors of the flags, and then those of the registries file.
-    fn mirrors(&self) -> Vec<Mirror<'_>> {
-        let config = &self.store.inner.config;
-        let repository = self.reference.repository();
-        let of_flags = config
-            .mirrors
-            .iter()
-            .filter(|(registry, _)| endpoint::is_mirrored(registry, self.reference));
-        let of_flags = of_flags.map(|(_, address)| Mirror {
-            address,
-            is_root: false,
-            repository: repository.into(),
-        });
-        let of_file = config
-            .registries
-            .mirrors_of(self.reference)
-            .into_iter()
-            .flat_map(|mirrors| {
-                mirrors.endpoints.iter().map(|address| Mirror {
-                    address,
-                    is_root: true,
-                    repository: mirrors.rewrite(repository),
-                })
-            });
-        of_flags.chain(of_file).collect()
-    }
-
-    /// Returns the address of a mirror or of the registry itself, and the name of the repository there.
-    fn locate<'a>(&'a self, mirror: Option<&'a Mirror<'_>>) -> Result<(Location, &'a str), Error> {
-        let registry = crate::reference::serving_host(self.reference);
-        let location = Location::parse(mirror.map_or(&registry, |mirror| mirror.address));
-        let mut location = location.map_err(|error| self.bad_address(error))?;
-        location.is_root = mirror.is_some_and(|mirror| mirror.is_root);
-        let repository = mirror.map_or(self.reference.repository(), |mirror| &mirror.repository);
-        Ok((location, repository))
+    /// Tries a route. A kind node tries the user's logins first if there are any, and then its own files.
+    async fn try_route<G: Goal>(&self, route: &Route<'_>, answers: &mut Answers) -> Result<G::Output, Error> {
+        let Some(node) = self.node else {
+            return self
+                .try_source::<G>(self.users_attempts(route).await?, answers)
+                .await;
+        };
+        let mut advice = String::new();
+        let mut earlier = None;
+        if route.is_users {
+            let tries = self.users_attempts(route).await?;
+            advice.clone_from(&tries.advice);
+            if tries.has_users_login {
+                match self.try_source::<G>(tries, answers).await {
+                    Ok(output) => return Ok(output),
+                    Err(error) => earlier = Some((error, answers.is_outage)),
+                }
+            }
+        }
+        let mut tries = self.nodes_attempts(route, node).await?;
+        tries.advice = advice;
+        match (self.try_source::<G>(tries, answers).await, earlier) {
+            (Err(error), Some((first, was_outage))) => {
+                answers.is_outage &= was_outage;
+                let says_more = relevance(&error) > relevance(&first);
+                Err(if says_more { error } else { first })
+            }
+            (result, _) => result,
+        }
     }
 
     /// Pulls from a mirror, or from the registry itself.
     async fn try_source<G: Goal>(
         &self,
-        mirror: Option<&Mirror<'_>>,
+        mut tries: SourceAttempts<'_>,
         answers: &mut Answers,
     ) -> Result<G::Output, Error> {
-        let config = &self.store.inner.config;
-        let (location, repository) = self.locate(mirror)?;
-        let host = canonical_host(&location.host);
-        let scope = location.repository(repository);
-        let (sharing, logins) = node_logins(self.store, &host, &scope).await;
-        let mut of_node = config.registries.logins.lookup(&host, &scope);
-        of_node.extend(logins.credentials);
-        let credentials = self.credentials(&host, &scope, of_node);
-        let could_borrow = sharing == LoginSharing::Nothing && credentials.len() == 1;
-        let name = host.clone();
-        let read = move |store: &ImageStore| {
-            let files = TlsFiles::find(&store.inner.config, &name, sharing);
-            let certificate = match &files.client {
-                // The connection reads the file again, and reports a failure. If that read succeeds, what the
-                // certificate was granted must not be recorded for the nodes that have none.
-                Some((file, _)) => std::fs::read(file).unwrap_or_else(|_| b"unreadable".to_vec()),
-                None => Vec::new(),
-            };
-            (files, certificate)
-        };
-        let (tls, certificate) = self.store.on_disk(read).await;
-        let source = Source {
-            host,
-            repository: crate::repository(self.reference),
-            certificate,
-        };
-        let offered = Vec::from_iter(
-            credentials
-                .iter()
-                .map(|(one, reader)| (source.fingerprint(one), reader.clone())),
-        );
-        let mut tries = SourceAttempts {
-            location: &location,
-            source,
-            repository,
-            tls,
-            upstream: mirror.map(|_| self.reference.registry()),
-            credentials,
-            access: Access::default(),
-        };
+        let credentials = tries.credentials.iter();
+        let offered = credentials.map(|(one, reader)| (tries.source.fingerprint(one), reader.clone()));
+        let offered = Vec::from_iter(offered);
         let mut result = self.try_endpoints::<G>(&mut tries).await;
         answers.add(offered, tries.access, result.as_ref().err());
         if let Err(Error::Denied { reason, .. }) = &mut result {
-            reason.extend(
-                logins
-                    .problems
-                    .iter()
-                    .map(|problem| format!("; cannot use the login in {problem}")),
-            );
-            // The advice is the same with and without a login, so that it tells a tenant nothing.
-            if could_borrow {
-                let lend = remedy!("image login --lend {}/{scope}", tries.source.host);
-                reason.push_str(&format!(
-                    "; a private image needs imagePullSecrets, or a login that is lent with {lend}"
-                ));
-            }
+            reason.push_str(&tries.advice);
         }
         result
     }
 
-    /// Returns the credentials for a source: those of the pod, then those of the node, then none.
-    fn credentials(
-        &self,
-        host: &str,
-        scope: &str,
-        of_node: Vec<Credentials>,
-    ) -> Vec<(Credentials, Option<Reader>)> {
-        let repository = crate::repository(self.reference);
-        let mut all = Vec::new();
-        for login in self.keyring.matching(host, scope) {
-            let reader = Reader::new(&login.secret, &repository, &login.credentials);
-            let is_of_pod = !of_node.contains(&login.credentials);
-            all.push((login.credentials.clone(), is_of_pod.then_some(reader)));
-        }
-        for login in of_node.into_iter().chain([Credentials::Anonymous]) {
-            all.push((login, None));
-        }
-        let mut distinct: Vec<(Credentials, Option<Reader>)> = Vec::new();
-        for one in all {
-            if distinct.iter().all(|known| known.0 != one.0) {
-                distinct.push(one);
-            }
-        }
-        distinct
-    }
-
     /// Tries each endpoint of a source. If all fail, the error is the most relevant one.
     async fn try_endpoints<G: Goal>(&self, tries: &mut SourceAttempts<'_>) -> Result<G::Output, Error> {
-        let endpoints = tries
-            .location
-            .endpoints(&self.store.inner.config.insecure_registries);
         let mut failure: Option<Error> = None;
-        for endpoint in endpoints.map_err(|error| self.bad_address(error))? {
+        for endpoint in tries.endpoints.clone() {
             match self.try_endpoint::<G>(&endpoint, tries).await {
                 Ok(output) => return Ok(output),
                 Err(error @ Error::Store { .. }) => return Err(error),
@@ -344,9 +282,10 @@ impl Pull<'_> {
         tries: &mut SourceAttempts<'_>,
     ) -> Result<G::Output, Error> {
         let access = &mut tries.access;
-        let listeners = self.store.listeners.clone();
-        let http = Http::new(endpoint, tries.tls.clone(), listeners).await;
-        let http = http.map_err(|error| self.broken("set up TLS", error))?;
+        let listeners = tries.listeners.clone();
+        let http = Http::new(endpoint, tries.tls.clone(), tries.names.clone(), listeners).await;
+        let mut http = http.map_err(|error| self.broken("set up TLS", error))?;
+        http.headers.clone_from(&tries.headers);
         let mut first = None;
         for (credentials, reader) in &tries.credentials {
             let session = Session {
@@ -498,7 +437,7 @@ impl Puller<'_> {
             .manifest_digest(name)
             .await
             .map_err(|e| self.failed(FETCH_MANIFEST, e))?;
-        let digest = digest.map(|told| reference.digest().map_or(told, str::to_owned));
+        let digest = digest.map(|told| self.pull.digest.map_or(told, str::to_owned));
         if digest.is_some()
             && let Some(image) = store.reuse(self.names(digest.as_slice()).await).await?
             && image.is_verified
@@ -531,8 +470,7 @@ impl Puller<'_> {
     }
 
     fn tag_or_digest(&self) -> &str {
-        let reference = self.pull.reference;
-        reference.digest().or(reference.tag()).unwrap_or("latest")
+        self.pull.digest.or(self.pull.reference.tag()).unwrap_or("latest")
     }
 
     async fn share(&self, digest: &str, size: u64, diff_id: Option<&str>) -> Option<Share<'_>> {

@@ -41,9 +41,17 @@ pub struct Session<'a> {
 
 impl Session<'_> {
     /// Names the repository by all that its requests are addressed with. The scheme counts, because another
-    /// server may answer over plain HTTP.
+    /// server may answer over plain HTTP, and so do the addresses in a node's `/etc/hosts`.
     pub fn source(&self) -> String {
-        serde_json::json!([self.root.as_str(), self.repository, self.upstream]).to_string()
+        let source = serde_json::json!([self.root.as_str(), self.repository, self.upstream]);
+        match self
+            .http
+            .names
+            .addresses(self.root.host_str().unwrap_or_default())
+        {
+            [] => source.to_string(),
+            addresses => serde_json::json!([source, addresses]).to_string(),
+        }
     }
 
     /// Asks for the digest of a manifest with HEAD, which Docker Hub does not count as a pull. `None` if the

@@ -18,6 +18,9 @@ pub struct Registries {
     pub mirrors: Vec<(String, Mirrors)>,
     /// The logins of registries and mirrors.
     pub logins: Keyring,
+    /// Whether the logins come from kind's configuration, and so count as the node's files do. Otherwise they
+    /// are the user's.
+    pub are_logins_of_kind: bool,
     /// The TLS settings, by the host of a registry or mirror, or `*`.
     pub tls: Vec<(String, TlsSettings)>,
     /// Messages about the parts of the file that have no effect. The caller of [`Self::read`] shows them.

@@ -1,7 +1,10 @@
 //! TLS for registries: the host's roots, per-registry CAs and client certificates. Source:
 //! containers-certs.d(5).
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use anyhow::{Context, Result, ensure};
 use rustls::{
@@ -10,7 +13,7 @@ use rustls::{
 };
 use skiff_socket::tls::{Authorities, unverified_client};
 
-use super::endpoint::Endpoint;
+use super::{NodeFiles, endpoint::Endpoint};
 use crate::{Config, LoginSharing};
 
 /// The certificate files for one registry or mirror.
@@ -20,6 +23,16 @@ pub struct TlsFiles {
     /// The client certificate and its key.
     pub client: Option<(PathBuf, PathBuf)>,
     skips_verification: bool,
+    node: Option<Arc<NodeTls>>,
+}
+
+/// The certificates that a kind node has for one registry or mirror.
+pub struct NodeTls {
+    /// The node's tree, which has the CAs for all servers.
+    pub files: NodeFiles,
+    pub authorities: Vec<CertificateDer<'static>>,
+    /// The name of a client certificate's file, the chain and the key.
+    pub client: Option<(String, Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
 }
 
 impl TlsFiles {
@@ -41,6 +54,37 @@ impl TlsFiles {
                 .client
                 .or(in_dirs.map(|file| (file.clone(), file.with_extension("key")))),
             skips_verification: settings.skips_verification,
+            node: None,
+        }
+    }
+
+    /// Adds the certificates of a kind node, and drops the user's client certificate.
+    pub fn for_node(self, node: NodeTls, skips_verification: bool) -> Self {
+        Self {
+            authorities: self.authorities,
+            client: None,
+            skips_verification: self.skips_verification || skips_verification,
+            node: Some(Arc::new(node)),
+        }
+    }
+
+    /// Returns the client certificate of a kind node, or nothing.
+    pub fn certificate_of_node(&self) -> Vec<u8> {
+        let clients = self.node.iter().flat_map(|node| &node.client);
+        let chain = clients.flat_map(|(_, chain, _)| chain);
+        chain.flat_map(|certificate| certificate.to_vec()).collect()
+    }
+
+    /// Returns only the files that apply to all servers.
+    pub fn common(&self) -> Self {
+        let common = |node: &Arc<NodeTls>| NodeTls {
+            files: node.files.clone(),
+            authorities: Vec::new(),
+            client: None,
+        };
+        Self {
+            node: self.node.as_ref().map(common).map(Arc::new),
+            ..Self::default()
         }
     }
 }
@@ -55,7 +99,11 @@ pub fn config(endpoint: &Endpoint, files: &TlsFiles) -> Result<ClientConfig> {
     let verifies = verifies(endpoint, files);
     let mut authorities = Vec::new();
     for file in &files.authorities {
-        authorities.extend(certificates(file)?);
+        authorities.extend(read_certificates(file)?);
+    }
+    if verifies && let Some(node) = &files.node {
+        authorities.extend_from_slice(&node.authorities);
+        authorities.extend(node.files.authorities()?);
     }
     let authorities = Authorities::host_and(authorities);
     if verifies && endpoint.root.scheme() == "https" {
@@ -67,11 +115,15 @@ pub fn config(endpoint: &Endpoint, files: &TlsFiles) -> Result<ClientConfig> {
     } else {
         unverified_client()
     };
+    if let Some((name, chain, key)) = files.node.as_ref().and_then(|node| node.client.as_ref()) {
+        let config = builder.with_client_auth_cert(chain.clone(), key.clone_key());
+        return config.with_context(|| format!("use {name} as the client certificate"));
+    }
     let Some((certificate, key)) = &files.client else {
         return Ok(builder.with_no_client_auth());
     };
     let key = PrivateKeyDer::from_pem_file(key).with_context(|| format!("read the private key {key:?}"))?;
-    let config = builder.with_client_auth_cert(certificates(certificate)?, key);
+    let config = builder.with_client_auth_cert(read_certificates(certificate)?, key);
     config.with_context(|| format!("use the client certificate {certificate:?}"))
 }
 
@@ -93,11 +145,22 @@ fn files(dirs: &[PathBuf], extension: &str) -> Vec<PathBuf> {
     dirs.iter().flat_map(of_dir).collect()
 }
 
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
-    let found = found.with_context(|| format!("read {file:?}"))?;
-    ensure!(!found.is_empty(), "{file:?} has no certificate in PEM format");
+fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
+    let read = || certificates(&std::fs::read(file)?);
+    read().with_context(|| format!("read {file:?}"))
+}
+
+/// Parses the certificates of a file that must have one.
+pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
+    let found = any_certificates(pem)?;
+    ensure!(!found.is_empty(), "it has no certificate in PEM format");
     Ok(found)
+}
+
+/// Parses the certificates of a file that may have none.
+pub fn any_certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
+    let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem);
+    Ok(CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>()?)
 }
 
 /// Explains why the certificate of `host` was refused, if that is what `error` is about.

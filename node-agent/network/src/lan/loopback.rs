@@ -40,7 +40,7 @@ use crate::{
     syn::{Answerer, Dial, Groups, HOLD, RawSockets, Verdict},
 };
 
-const TABLE: &str = "skiff-loopback";
+pub(super) const TABLE: &str = "skiff-loopback";
 const LOOPBACK: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8);
 /// The limit on forwarded loopback connections per host.
 const MAX_CONNECTIONS: usize = 1024;
