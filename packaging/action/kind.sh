@@ -45,7 +45,7 @@ create_cluster() {
 start_registry() {
     local name=${INPUT_REGISTRY_NAME:-kind-registry} port=${INPUT_REGISTRY_PORT:-5000} container
     [[ $name =~ ^[A-Za-z0-9][A-Za-z0-9_.-]*$ && $port =~ ^[0-9]+$ ]] || die "the input registry_name or registry_port is invalid"
-    container=$(docker run --detach --restart=always "--name=$name" "--publish=$port:$port" \
+    container=$(docker run --detach --restart=always "--name=$name" "--publish=127.0.0.1:$port:$port" \
         "--env=REGISTRY_HTTP_ADDR=0.0.0.0:$port" "--env=REGISTRY_STORAGE_DELETE_ENABLED=${INPUT_REGISTRY_ENABLE_DELETE:-false}" \
         "${INPUT_REGISTRY_IMAGE:-registry:2}") || die "Docker cannot start the registry"
     echo "registry=$container" >>"$GITHUB_STATE"

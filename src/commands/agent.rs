@@ -105,7 +105,7 @@ pub fn run(
     let balances_localhost = process::has_monitor(&paths.run) && config.lan.is_none();
     config.loopback = settings.node.loopback(is_api_on_loopback, balances_localhost);
     config.registries = registries;
-    config.machine = crate::topology::profile_of(paths)?.map(crate::local_nodes::machine::config);
+    config.machine = crate::local_nodes::machine::config_of(paths, &name)?;
     if crate::topology::is_of_kind(paths)? {
         config.system_logs = Some(skiff_node_agent::SystemLogs {
             server: crate::monitor::log_file(paths, "server"),

@@ -1,4 +1,4 @@
-//! The nodes that are machines of their own: those with a profile, which `kind create` gives them.
+//! The nodes that are machines of their own: those of a kind cluster.
 
 use anyhow::{Context as _, Result};
 use skiff_node_agent::Machine;
@@ -6,14 +6,20 @@ pub use skiff_node_agent::machine::PROGRAM;
 
 use crate::{
     paths::Paths,
-    topology::{Node, NodeId, Profile},
+    topology::{self, Node, NodeId, Profile},
 };
 
 /// The search path of commands in a node.
 pub const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The names under which a node has skiff's binary.
-pub const TOOLS: &[&str] = &["containerd", "crictl", "ctr", "systemctl", "update-ca-certificates"];
+pub const TOOLS: &[&str] = &[
+    "containerd",
+    "crictl",
+    "ctr",
+    "systemctl",
+    "update-ca-certificates",
+];
 
 /// Returns the agent's settings for the node with this profile.
 pub fn config(profile: Profile) -> Machine {
@@ -22,6 +28,18 @@ pub fn config(profile: Profile) -> Machine {
         mounts: profile.mounts.into_iter().map(Into::into).collect(),
         tools: TOOLS,
     }
+}
+
+/// Returns the agent's settings for the node with these directories, if it is a machine.
+pub fn config_of(node: &Paths, name: &str) -> Result<Option<Machine>> {
+    if !topology::is_of_kind(node)? {
+        return Ok(None);
+    }
+    let added = || Profile {
+        name: name.to_owned(),
+        ..Profile::default()
+    };
+    Ok(Some(config(topology::profile_of(node)?.unwrap_or_else(added))))
 }
 
 /// Moves the calling process, which must have one thread, into a running node. The process is root there,

@@ -18,6 +18,7 @@ use std::{
 
 use crate::share::Cluster;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod};
+use skiff_host_paths::HostPaths;
 use skiff_image::{Image, ImageStore, Origin};
 use skiff_node_client::NodeContext;
 use skiff_pod_spec::{NodeDirs, pod};
@@ -86,16 +87,18 @@ pub struct Puller {
     node: Arc<NodeContext>,
     images: ImageStore,
     dirs: NodeDirs,
+    paths: HostPaths,
     silent_sources: Arc<SilentSources>,
 }
 
 impl Puller {
     /// Pulls into `images`, with the pull secrets that `node` may read.
-    pub fn new(node: Arc<NodeContext>, images: ImageStore, dirs: NodeDirs) -> Self {
+    pub fn new(node: Arc<NodeContext>, images: ImageStore, dirs: NodeDirs, paths: HostPaths) -> Self {
         Self {
             node,
             images,
             dirs,
+            paths,
             silent_sources: Arc::default(),
         }
     }
@@ -113,7 +116,8 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
     let name = container.image.clone().unwrap_or_default();
     if let Some(path) = name.strip_prefix(BUNDLE) {
         let dir = PathBuf::from(path);
-        let found = on_host_path(pod::namespace(pod), path.as_ref(), move || bundle(dir)).await;
+        let paths = puller.paths.clone();
+        let found = on_host_path(pod::namespace(pod), path.as_ref(), move || bundle(dir, &paths)).await;
         return found.map_err(|error| PullFailure {
             reason: "ErrImagePull",
             message: error.to_string(),
@@ -445,7 +449,7 @@ fn record_failure(puller: &Puller, pod: &Pod, field: Option<String>, reason: &st
     );
 }
 
-fn bundle(path: PathBuf) -> Result<Source, PullFailure> {
+fn bundle(path: PathBuf, paths: &HostPaths) -> Result<Source, PullFailure> {
     let bad = |message: String| PullFailure {
         reason: "InvalidImageName",
         message,
@@ -454,7 +458,7 @@ fn bundle(path: PathBuf) -> Result<Source, PullFailure> {
         return Err(bad(format!("{BUNDLE} needs an absolute path, not {path:?}")));
     }
     let file = path.join("config.json");
-    let spec = skiff_runtime::cli::read_config(&file).map_err(|error| PullFailure {
+    let spec = skiff_runtime::cli::read_config(&paths.locate(&file)).map_err(|error| PullFailure {
         reason: "ErrImagePull",
         message: format!("{file:?}: {}", chain(&error)),
     })?;
@@ -463,7 +467,7 @@ fn bundle(path: PathBuf) -> Result<Source, PullFailure> {
         .as_ref()
         .map_or_else(|| PathBuf::from("rootfs"), |root| root.path().clone());
     Ok(Source::Bundle {
-        rootfs: path.join(root),
+        rootfs: paths.locate(&path.join(root)),
         spec,
     })
 }

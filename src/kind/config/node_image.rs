@@ -5,11 +5,24 @@ use skiff_control::KubernetesVersion;
 
 use crate::settings::values::kubernetes_minor;
 
-/// Returns the tag of an image, which is empty if the name has none.
+/// The starts of the digests of the images that kind 0.33 has published, and their tags. Source: its release
+/// notes.
+const PUBLISHED: [(&str, &str); 4] = [
+    ("sha256:44e222ee2132", "v1.34.11"),
+    ("sha256:07b2536e30b8", "v1.35.8"),
+    ("sha256:099e049362a1", "v1.36.4"),
+    ("sha256:a1ed56cfb0e7", "v1.37.0"),
+];
+
+/// Returns the tag of an image. It is empty if the name has none, and its digest is unknown.
 pub fn tag(image: &str) -> &str {
-    let name = image.split('@').next().unwrap_or_default();
+    let (name, digest) = image.split_once('@').unwrap_or((image, ""));
     let last = name.rsplit('/').next().unwrap_or_default();
-    last.split_once(':').map_or("", |(_, tag)| tag)
+    if let Some((_, tag)) = last.split_once(':') {
+        return tag;
+    }
+    let published = PUBLISHED.iter().find(|(start, _)| digest.starts_with(start));
+    published.map_or("", |(_, tag)| tag)
 }
 
 /// Returns the version that stands for a text, and whether it is the one that the text names.

@@ -145,6 +145,7 @@ fn a_flag_of_the_api_server_is_refused_by_its_value() {
         ("authorization-mode", "AlwaysAllow"),
         ("anonymous-auth", "false"),
         ("admission-control-config-file", "/a"),
+        ("encryption-provider-config", "/a"),
         ("of-a-later-release", "a"),
         ("authentication-config", "/etc/passwd"),
     ] {
@@ -253,6 +254,7 @@ fn the_tag_of_the_image_chooses_the_version() {
     for (image, version, warnings) in [
         ("kindest/node:v1.35.1", "1.35", 0),
         ("mirror.test:5000/node:1.34.0@sha256:1234", "1.34", 0),
+        ("kindest/node@sha256:07b2536e30b803ed", "1.35", 0),
         ("kindest/node:v1.29.2", "1.34", 1),
         ("kindest/node:v1.99.0", "1.37", 1),
         ("kindest/node:latest", "1.37", 1),

@@ -96,7 +96,11 @@ impl Plan {
         if let Some((origin, text)) = choice {
             let (version, is_exact) = node_image::nearest(&text);
             self.set_version(version);
-            if !is_exact {
+            if text.is_empty() {
+                self.warn(format!(
+                    "{origin} has no tag that names its version, so this cluster has the API of {version}: add a tag such as :v{version}.0, which may stand before a digest"
+                ));
+            } else if !is_exact {
                 let [oldest, latest] = [KubernetesVersion::OLDEST, KubernetesVersion::LATEST];
                 self.warn(format!(
                     "{origin} is none of Kubernetes {oldest} to {latest}, so this cluster has the API of {version}"

@@ -12,7 +12,7 @@ use skiff_sys::path::Kind;
 use super::{Machine, PROGRAM, follow};
 use crate::{Error, HostPaths, join};
 
-const DIRS: [&str; 21] = [
+const DIRS: [&str; 22] = [
     "/boot",
     "/etc/cni/net.d",
     "/etc/containerd/certs.d",
@@ -27,6 +27,7 @@ const DIRS: [&str; 21] = [
     "/run/containerd",
     "/run/lock",
     "/srv",
+    "/usr/lib/modules",
     "/usr/local/sbin",
     "/usr/local/share/ca-certificates",
     "/usr/src",

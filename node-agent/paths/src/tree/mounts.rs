@@ -54,6 +54,8 @@ pub(crate) enum Binding {
     Writable,
     /// As `Writable`, and the node cannot write.
     ReadOnly,
+    /// No mounts propagate.
+    Private,
 }
 
 impl HostPaths {
@@ -124,7 +126,7 @@ impl HostPaths {
     }
 
     fn mount_system(&self, program: &Path) -> Result<(), Error> {
-        self.bind(&self.root().join("usr"), OWN_USR.as_ref(), Binding::Writable)?;
+        self.bind(&self.root().join("usr"), OWN_USR.as_ref(), Binding::Private)?;
         for dir in PROGRAM_DIRS.iter().chain(&MERGED_DIRS).map(Path::new) {
             let is_linked = dir.is_symlink() && MERGED_DIRS.iter().any(|merged| dir == Path::new(merged));
             if !is_linked && dir.try_exists().map_err(Error::io("inspect", dir))? {
@@ -193,19 +195,19 @@ impl HostPaths {
                 | OpenTreeFlags::OPEN_TREE_CLOEXEC
                 | OpenTreeFlags::AT_RECURSIVE;
             let tree = open_tree(CWD, source, flags)?;
-            if binding != Binding::Peer {
-                let change = MountAttr {
-                    set: if binding == Binding::ReadOnly {
-                        MOUNT_ATTR_RDONLY
-                    } else {
-                        0
-                    },
-                    propagation: Propagation::DOWNSTREAM.bits().into(),
-                    recursive: true,
-                    ..MountAttr::default()
-                };
-                mount_setattr(tree.as_fd(), &change)?;
-            }
+            let (set, propagation) = match binding {
+                Binding::Peer => (0, Propagation::SHARED),
+                Binding::Writable => (0, Propagation::DOWNSTREAM),
+                Binding::ReadOnly => (MOUNT_ATTR_RDONLY, Propagation::DOWNSTREAM),
+                Binding::Private => (0, Propagation::PRIVATE),
+            };
+            let change = MountAttr {
+                set,
+                propagation: propagation.bits().into(),
+                recursive: true,
+                ..MountAttr::default()
+            };
+            mount_setattr(tree.as_fd(), &change)?;
             let place = self.mount_point(at, kind)?;
             Ok(move_mount(
                 tree,

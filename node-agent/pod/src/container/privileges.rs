@@ -10,8 +10,10 @@ use crate::context::{Context, USE_A_ROOT_NODE};
 
 /// Records an event if the container's privileges over the host have no effect on this node.
 pub(super) fn warn_if_limited(context: &Context, pod: &Pod, container: &Container) {
+    // The network of a node that is a machine of its own belongs to its user namespace.
+    let has_hosts_network = pod::host_network(pod) && !context.config.paths.is_machine();
     if context.config.rootless
-        && let Some(message) = warning(container, pod::host_network(pod))
+        && let Some(message) = warning(container, has_hosts_network)
     {
         context.node.events.warn_pod(pod, "PrivilegesLimited", message);
     }

@@ -39,10 +39,12 @@ spec:
     - {name: root, mountPath: /fixed, subPath: srv/fixed}
     - {name: private, mountPath: /private}
     - {name: dev, mountPath: /dev}
+    - {name: plugins, mountPath: /plugins}
   volumes:
   - {name: root, hostPath: {path: /}}
   - {name: private, hostPath: {path: $PWD/private}}
   - {name: dev, hostPath: {path: /dev}}
+  - {name: plugins, hostPath: {path: /usr/lib/no-such-plugins}}
 MANIFEST
     kubectl wait pod/admin --for condition=Ready --timeout 60s
 }
@@ -54,7 +56,7 @@ is "$(on_node 'grep -l "hello[.]tar" /proc/[0-9]*/cmdline || true')" ""
 is "$(on_node 'chroot /host /bin/sh -c "cat /etc/hostname"')" kind-control-plane
 is "$(on_node 'cat /proc/1/root/etc/hostname')" kind-control-plane
 on_node 'ls /host/var/log/pods' | grep default_admin_
-on_node 'echo kept >/host/tmp/file; echo out >/host/srv/shared/file'
+on_node 'echo kept >/host/tmp/file; echo out >/host/srv/shared/file; touch /plugins/file'
 is "$(cat shared/file)" out
 for path in /fixed /host/srv/fixed /host/usr/bin; do
     on_node "touch $path/new" && exit 1
