@@ -5,6 +5,7 @@
 mod args;
 mod child;
 mod cluster;
+mod cluster_info;
 mod config;
 mod docker;
 mod logs;
@@ -227,7 +228,7 @@ fn create(base: &Paths, args: &CreateArgs) -> Result<()> {
     if started.is_err()
         && claim == Claim::New
         && args.retain != Some(true)
-        && let Err(error) = purge(&locked)
+        && let Err(error) = purge(base, &locked)
     {
         warn(&format!("the cluster was not removed: {}", error_chain(&error)));
     }
@@ -245,6 +246,7 @@ fn start(locked: &LockedCluster, plan: &Plan, args: &CreateArgs) -> Result<()> {
     let timeout = format!("--timeout={}", args.wait.as_secs().max(MIN_WAIT_SECONDS));
     locked.run(&[vec!["up".to_owned(), timeout], plan.arguments()].concat())?;
     locked.cluster.write_version(plan.version)?;
+    cluster_info::publish(&locked.cluster.paths)?;
     export_kubeconfig(&locked.cluster, None, &args.kubeconfig)?;
     locked.finish()
 }
@@ -278,8 +280,10 @@ fn warn_if_stopped(cluster: &Cluster) {
     }
 }
 
-fn purge(locked: &LockedCluster) -> Result<()> {
-    locked.run(&["down", "--purge", "--yes"])
+fn purge(base: &Paths, locked: &LockedCluster) -> Result<()> {
+    locked.run(&["down", "--purge", "--yes"])?;
+    docker::leave_networks(base);
+    Ok(())
 }
 
 /// Deletes a cluster and its contexts, and returns whether it existed. It is no error if they are gone.
@@ -297,7 +301,7 @@ fn delete(base: &Paths, name: &str, files: &Kubeconfig) -> Result<bool> {
         }
         let unmerged = kubeconfig::remove_merged_from(&files.files(), &cluster.paths);
         if exists || locked.is_vacant()? {
-            purge(&locked)?;
+            purge(base, &locked)?;
         }
         if !exists {
             warn(&format!("there is no cluster {name:?}; see `kind get clusters`"));

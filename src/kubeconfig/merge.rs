@@ -243,8 +243,13 @@ pub(super) fn merge(old: &str, entries: &[Entry; 3], select: Select) -> Result<M
         }
         false => "choose a name with --context",
     };
+    // Scripts prepare a file for kind with a context that has only the name.
+    let replaces_context = is_for_kind(cluster) && leads_nowhere(&config, &cluster["name"]);
     for (list, new) in entries {
-        let known = find(&config, list, &new["name"]);
+        let known = match *list {
+            "contexts" if replaces_context => None,
+            _ => find(&config, list, &new["name"]),
+        };
         ensure!(
             known.is_none() || is_ours,
             "its {list} have another entry named {}: {remedy}",
@@ -289,6 +294,14 @@ pub(super) fn merge(old: &str, entries: &[Entry; 3], select: Select) -> Result<M
         text = render(&config)?;
     }
     Ok(MergeOutput { text, is_reformatted })
+}
+
+/// Whether `config` has this context, and neither its cluster nor its user.
+fn leads_nowhere(config: &Value, context: &Value) -> bool {
+    find(config, "contexts", context).is_some_and(|entry| {
+        let lacks = |list, field| find(config, list, &entry["context"][field]).is_none();
+        lacks("clusters", "cluster") && lacks("users", "user")
+    })
 }
 
 pub(super) fn render(config: &Value) -> Result<String> {
@@ -343,6 +356,28 @@ mod tests {
             parse(&json.text).unwrap(),
             parse(&merge(THEIRS, &ours("a", "/d")).unwrap().text).unwrap()
         );
+    }
+
+    #[test]
+    fn kind_replaces_a_context_only_if_nothing_is_behind_it() {
+        let with = |context| {
+            THEIRS.replace(
+                " []  # none yet",
+                &format!("\n- name: skiff\n  context: {context}"),
+            )
+        };
+        let mut kinds = ours("a", "/d");
+        let extensions = kinds[0].1["cluster"]["extensions"].as_array_mut().unwrap();
+        extensions.push(json!({"name": KIND}));
+        for context in ["{cluster: a, user: a}", "{cluster: skiff, user: skiff}", "{}"] {
+            let merged = merge(&with(context), &kinds).unwrap();
+            assert!(!merged.is_reformatted);
+            assert_eq!(parse(&merged.text).unwrap()["contexts"], json!([kinds[2].1]));
+            assert!(merge(&with(context), &ours("a", "/d")).is_err());
+        }
+        for context in ["{cluster: prod, user: a}", "{cluster: a, user: me}"] {
+            assert!(merge(&with(context), &kinds).is_err(), "{context}");
+        }
     }
 
     #[test]

@@ -89,6 +89,14 @@ pub fn export_as(paths: &Paths, server: Option<&str>, name: &str) -> Result<Stri
     Ok(merge::merge("", &entries, merge::Select::Always)?.text)
 }
 
+/// Returns a kubeconfig that anyone may read. It has only a nameless cluster, with the CA and `server`.
+pub fn export_public(paths: &Paths, server: &str) -> Result<String> {
+    let ca = BASE64_STANDARD.encode(AdminKubeconfig::parse(&read(paths)?)?.ca_pem);
+    let cluster = serde_json::json!({"certificate-authority-data": ca, "server": server});
+    merge::render(&serde_json::json!({"apiVersion": "v1", "kind": "Config",
+        "clusters": [{"name": "", "cluster": cluster}]}))
+}
+
 /// Returns the data directory from which [`merge_as`] has written a cluster entry.
 pub fn merged_from(cluster: &kube::config::Cluster) -> Option<std::path::PathBuf> {
     let owner = cluster

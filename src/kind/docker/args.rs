@@ -22,6 +22,8 @@ pub enum Command {
         #[arg(required = true)]
         containers: Vec<String>,
     },
+    #[command(alias = "remove")]
+    Rm(RemoveArgs),
     #[command(subcommand)]
     Network(Network),
 }
@@ -94,6 +96,17 @@ pub struct StopArgs {
     pub containers: Vec<String>,
 }
 
+#[derive(Args)]
+pub struct RemoveArgs {
+    #[arg(long, short)]
+    pub force: bool,
+    /// A node's files always go with it.
+    #[arg(long, short)]
+    volumes: bool,
+    #[arg(required = true)]
+    pub containers: Vec<String>,
+}
+
 #[derive(Subcommand)]
 pub enum Network {
     Inspect(InspectArgs),
@@ -132,19 +145,26 @@ impl Command {
     }
 }
 
-/// Whether these are the arguments of a `run` or `create` on the network `kind`. The container's own
-/// arguments may be mistaken for the flag, which only makes the network exist.
-pub fn joins_network(words: &[OsString]) -> bool {
+/// Returns the networks that a `run` or `create` names. The container's own arguments may be mistaken for the
+/// flag, which only makes the link look at that network.
+pub fn networks_of_new_container(words: &[OsString]) -> Vec<String> {
     let words = Vec::from_iter(words.iter().map(|word| word.to_string_lossy()));
-    let line = format!("{} ", words.join(" "));
-    let line = line.strip_prefix("container ").unwrap_or(&line);
-    let flags = [
-        " --network kind ",
-        " --network=kind ",
-        " --net kind ",
-        " --net=kind ",
-    ];
-    (line.starts_with("run ") || line.starts_with("create ")) && flags.iter().any(|flag| line.contains(flag))
+    let mut words = words
+        .iter()
+        .map(|word| &**word)
+        .skip_while(|word| *word == "container");
+    let mut networks = Vec::new();
+    if !matches!(words.next(), Some("run" | "create")) {
+        return networks;
+    }
+    while let Some(word) = words.next() {
+        match word.split_once('=') {
+            Some(("--network" | "--net", name)) => networks.push(name.to_owned()),
+            None if matches!(word, "--network" | "--net") => networks.extend(words.next().map(str::to_owned)),
+            _ => {}
+        }
+    }
+    networks
 }
 
 #[cfg(test)]
@@ -180,10 +200,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_new_container_on_kinds_network_joins_it() {
-        assert!(joins_network(&words("run -d --net=kind registry")));
-        assert!(joins_network(&words("container create --network kind registry")));
-        assert!(!joins_network(&words("run --network kinder registry")));
-        assert!(!joins_network(&words("build --network kind .")));
+    fn only_a_new_container_names_networks() {
+        let networks = |line| networks_of_new_container(&words(line));
+        assert_eq!(networks("run -d --net=kind registry"), ["kind"]);
+        assert_eq!(
+            networks("container create --network kind --network b registry"),
+            ["kind", "b"]
+        );
+        assert!(networks("run --network-alias kind registry").is_empty());
+        assert!(networks("build --network kind .").is_empty());
     }
 }

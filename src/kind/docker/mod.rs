@@ -7,6 +7,7 @@ mod copy;
 mod engine;
 mod exec;
 mod inspect;
+mod joined;
 mod list;
 mod network;
 mod node;
@@ -15,15 +16,16 @@ pub mod template;
 
 use std::{ffi::OsString, sync::mpsc, time::Duration};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 
 pub use self::exec::{TERMINAL_HELPER, take_terminal};
 use self::{
     args::{Command, Network},
     engine::RealEngine,
+    joined::Joined,
     node::Node,
 };
-use super::cluster;
+use super::cluster::{self, Cluster};
 use crate::{
     args::Engine,
     output::{error_chain, say},
@@ -42,6 +44,7 @@ struct Link<'a> {
     /// The directories of the unnamed cluster.
     base: Paths,
     nodes: Vec<Node>,
+    joined: Joined,
 }
 
 /// Runs a command line, and returns its exit code.
@@ -57,7 +60,8 @@ pub fn run(engine: Engine, words: &[OsString]) -> Result<i32> {
         return Ok(0);
     }
     let command = Command::of(words);
-    if command.is_none() && !args::joins_network(words) {
+    let networks = args::networks_of_new_container(words);
+    if command.is_none() && networks.is_empty() {
         return real.pass_on(words);
     }
     let link = match Link::load(real, words) {
@@ -71,7 +75,7 @@ pub fn run(engine: Engine, words: &[OsString]) -> Result<i32> {
     };
     match command {
         Some(command) => link.answer(&command),
-        None => network::run_container(&link),
+        None => network::run_container(&link, &networks),
     }
 }
 
@@ -98,6 +102,16 @@ pub fn with_real_network(base: &Paths, create: impl FnOnce() -> Result<()>) -> R
     Ok(())
 }
 
+/// Makes the nodes forget the containers that only the nodes of a deleted cluster had in their networks.
+pub fn leave_networks(base: &Paths) {
+    if let Err(error) = joined::release(base) {
+        super::warn(&format!(
+            "containers of other networks keep their names: {}",
+            error_chain(&error)
+        ));
+    }
+}
+
 impl<'a> Link<'a> {
     fn load(real: &'a RealEngine, words: &'a [OsString]) -> Result<Self> {
         let base = super::base()?;
@@ -107,6 +121,7 @@ impl<'a> Link<'a> {
             real,
             words,
             nodes: Node::all(&base)?,
+            joined: Joined::read(&base)?,
             base,
         })
     }
@@ -147,18 +162,28 @@ impl<'a> Link<'a> {
             Command::Restart(args) => self.for_each(&args.containers, |node| {
                 stop(node, args.timeout).and_then(|()| start(node))
             }),
+            Command::Rm(args) => self.for_each(&args.containers, |node| remove(&self.base, node, args.force)),
             Command::Network(Network::Connect {
                 network: name,
                 container,
                 alias,
                 ..
-            }) if network::is_named(name) => network::connect(self, container, alias),
+            }) => match self.node(container) {
+                _ if network::is_named(name) => network::connect(self, container, alias),
+                Some(node) => joined::connect(self, name, node),
+                None if self.is_joined(name) => network::run_and_adopt(self),
+                None => self.pass_on(),
+            },
             Command::Network(Network::Disconnect {
                 network: name,
                 container,
                 ..
-            }) if network::is_named(name) => network::disconnect(self, container),
-            Command::Network(_) => self.pass_on(),
+            }) => match self.node(container) {
+                _ if network::is_named(name) => network::disconnect(self, container),
+                Some(node) => joined::disconnect(self, name, node),
+                None if self.is_joined(name) => network::run_and_adopt(self),
+                None => self.pass_on(),
+            },
         }
     }
 
@@ -167,25 +192,38 @@ impl<'a> Link<'a> {
         self.nodes.iter().find(|node| node.is_named(name))
     }
 
+    /// Whether a node is in this network of the real engine.
+    fn is_joined(&self, network: &str) -> bool {
+        self.joined.networks(self.real).contains(&network)
+    }
+
     fn pass_on(&self) -> Result<i32> {
         self.real.pass_on(self.words)
     }
 
-    /// Acts on the nodes among `names`, and runs the command for the other names with the real program.
+    /// Acts on the nodes among `names`, and runs the command for the other names with the real program. As in
+    /// Docker, a failure does not stop the others.
     fn for_each(&self, names: &[String], act: impl Fn(&Node) -> Result<()>) -> Result<i32> {
         let (own, others): (Vec<_>, Vec<_>) = names.iter().partition(|name| self.node(name).is_some());
         if own.is_empty() {
             return self.pass_on();
         }
+        let mut code = 0;
         for name in &own {
-            self.node(name).map_or(Ok(()), &act)?;
-            say!("{name}");
+            match self.node(name).map_or(Ok(()), &act) {
+                Ok(()) => say!("{name}"),
+                Err(error) => {
+                    eprintln!("Error: {}", error_chain(&error));
+                    code = 1;
+                }
+            }
         }
         if others.is_empty() {
-            return Ok(0);
+            return Ok(code);
         }
         let is_other = |word: &&OsString| !own.iter().any(|name| **word == ***name);
-        self.real.run(&Vec::from_iter(self.words.iter().filter(is_other)))
+        let words = Vec::from_iter(self.words.iter().filter(is_other));
+        Ok(self.real.run(&words)?.max(code))
     }
 }
 
@@ -202,6 +240,28 @@ fn print_ports(node: &Node, wanted: Option<&str>) -> Result<i32> {
         addresses.with_context(|| format!("no public port '{wanted}' published for {}", node.name))?;
     addresses.iter().for_each(|address| say!("{address}"));
     Ok(0)
+}
+
+/// Deletes the cluster of its only node.
+fn remove(base: &Paths, node: &Node, is_forced: bool) -> Result<()> {
+    let locked = Cluster::new(base, &node.cluster.name)?.lock()?;
+    let nodes = locked.cluster.nodes()?;
+    ensure!(
+        nodes.len() <= 1,
+        "cannot remove container {:?}: it is one of several nodes; delete them all with `kind delete cluster --name {}`",
+        node.name,
+        node.cluster.name
+    );
+    ensure!(
+        is_forced || !node.is_running,
+        "cannot remove container {:?}: it is running; stop it first, or give --force",
+        node.name
+    );
+    // Another command may have deleted the cluster while this one waited for the lock.
+    if nodes.contains(&node.name) {
+        super::purge(base, &locked)?;
+    }
+    Ok(())
 }
 
 fn stop(node: &Node, timeout: Option<u64>) -> Result<()> {

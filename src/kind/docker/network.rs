@@ -16,6 +16,7 @@ use sha2::{Digest as _, Sha256};
 use super::{
     Link,
     engine::RealEngine,
+    joined::{self, Joined},
     node::{CLUSTER_LABEL, SHORT_ID_LENGTH},
 };
 use crate::{
@@ -136,13 +137,14 @@ fn refresh(link: &Link<'_>, name: &str) -> Result<Option<(Ipv4Addr, Value)>> {
     Ok(Some((address, object)))
 }
 
-/// Finds a connected container by its name or its ID.
+/// Finds a connected container by its name or its ID. A [guest](joined) is not connected.
 fn find(base: &Paths, name: &str) -> Result<Option<(Ipv4Addr, Container)>> {
     let name = name.trim_start_matches('/');
+    let joined = Joined::read(base)?;
     Ok(stored::containers(base)?
         .into_iter()
         .find(|(_, known)| match &known.names[..] {
-            [own, id, ..] => own == name || name.starts_with(id),
+            [own, id, ..] => (own == name || name.starts_with(id)) && !joined.is_guest(own),
             _ => false,
         }))
 }
@@ -205,7 +207,7 @@ pub fn ensure_real(real: &RealEngine) -> Result<()> {
 }
 
 /// Records a container. If the network is full, it first forgets those that the engine has removed.
-fn record(real: &RealEngine, base: &Paths, container: Container) -> Result<()> {
+pub fn record(real: &RealEngine, base: &Paths, container: Container) -> Result<()> {
     if stored::connect(base, container.clone()).is_ok() {
         return Ok(());
     }
@@ -219,24 +221,41 @@ fn record(real: &RealEngine, base: &Paths, container: Container) -> Result<()> {
     stored::connect(base, container).map(drop)
 }
 
-/// Records the containers that have joined the engine's network `kind` without the link.
+/// Records a container as a member of the network `kind`.
+fn record_member(real: &RealEngine, base: &Paths, container: Container) -> Result<()> {
+    joined::unmark(base, &container.names[0])?;
+    record(real, base, container)
+}
+
+/// Returns the IDs of the running containers in a network of the engine.
+pub fn running_in(real: &RealEngine, network: &str) -> Result<Vec<String>> {
+    let ids = real.ask(&["ps", "-q", "--filter", &format!("network={network}")])?;
+    Ok(ids.split_whitespace().map(str::to_owned).collect())
+}
+
+/// Returns the record for a container, with its aliases in a network of the engine. `None` for the node of a
+/// real kind, which must not take the name of one of skiff's.
+pub fn read_member(real: &RealEngine, network: &str, id: &str) -> Result<Option<Container>> {
+    let object = real.inspect(None, id)?;
+    if !object["Config"]["Labels"][CLUSTER_LABEL].is_null() {
+        return Ok(None);
+    }
+    let aliases = object["NetworkSettings"]["Networks"][network]["Aliases"].as_array();
+    let aliases = Vec::from_iter(aliases.into_iter().flatten().map(|alias| text(alias).to_owned()));
+    read_container(&object, &aliases).map(Some)
+}
+
+/// Records the containers that have joined the engine's network `kind`, or another one with a node, without
+/// the link.
 pub fn adopt(real: &RealEngine, base: &Paths) -> Result<()> {
-    for id in real
-        .ask(&["ps", "-q", "--filter", "network=kind"])?
-        .split_whitespace()
-    {
-        if find(base, id)?.is_some() {
-            continue;
-        }
-        let object = real.inspect(None, id)?;
-        let aliases = object["NetworkSettings"]["Networks"][NAME]["Aliases"].as_array();
-        let aliases = Vec::from_iter(aliases.into_iter().flatten().map(|alias| text(alias).to_owned()));
-        // The node of a real kind must not take the name of one of skiff's.
-        if object["Config"]["Labels"][CLUSTER_LABEL].is_null() {
-            record(real, base, read_container(&object, &aliases)?)?;
+    for id in running_in(real, NAME)? {
+        if find(base, &id)?.is_none()
+            && let Some(container) = read_member(real, NAME, &id)?
+        {
+            record_member(real, base, container)?;
         }
     }
-    Ok(())
+    joined::adopt(real, base)
 }
 
 /// Adopts containers before a command that configures a node's registries. ctlptl connects its registry
@@ -251,10 +270,14 @@ pub fn adopt_for_registries(link: &Link<'_>, command: &[OsString]) {
     }
 }
 
-/// `docker run` and `docker create` with `--network kind`.
-pub fn run_container(link: &Link<'_>) -> Result<i32> {
-    // If the network cannot be created, the real program says what is wrong.
-    let _ = ensure_real(link.real);
+/// `docker run` and `docker create` in these networks.
+pub fn run_container(link: &Link<'_>, networks: &[String]) -> Result<i32> {
+    if networks.iter().any(|name| name == NAME) {
+        // If the network cannot be created, the real program says what is wrong.
+        let _ = ensure_real(link.real);
+    } else if !networks.iter().any(|name| link.is_joined(name)) {
+        return link.pass_on();
+    }
     let is_detach_flag = |word: &str| match word.strip_prefix('-') {
         Some(rest) if rest.starts_with('-') => word.starts_with("--detach"),
         Some(letters) => letters.contains('d'),
@@ -267,6 +290,11 @@ pub fn run_container(link: &Link<'_>) -> Result<i32> {
     {
         return link.pass_on();
     }
+    run_and_adopt(link)
+}
+
+/// Runs a command with the real program, and then records the containers that it has added.
+pub fn run_and_adopt(link: &Link<'_>) -> Result<i32> {
     let code = link.real.run(link.words)?;
     if code == 0
         && let Err(error) = adopt(link.real, &link.base)
@@ -288,8 +316,9 @@ pub fn connect(link: &Link<'_>, name: &str, aliases: &[String]) -> Result<i32> {
     let _ = ensure_real(link.real).and_then(|()| link.real.ask(link.words));
     let object = link.real.inspect(None, name)?;
     let container = read_container(&object, aliases).with_context(|| format!("connect {name:?}"))?;
-    record(link.real, &link.base, container)?;
-    Ok(0)
+    record_member(link.real, &link.base, container)?;
+    // The new record lacks the aliases of the container's other networks.
+    joined::adopt(link.real, &link.base).map(|()| 0)
 }
 
 pub fn disconnect(link: &Link<'_>, name: &str) -> Result<i32> {
@@ -302,6 +331,8 @@ pub fn disconnect(link: &Link<'_>, name: &str) -> Result<i32> {
     // The container may be gone, or have never been on the engine's network.
     let _ = link.real.ask(link.words);
     stored::disconnect(&link.base, &known.names[0])?;
+    // The container may share another network with a node. An engine that does not run has none to add.
+    let _ = joined::adopt(link.real, &link.base);
     Ok(0)
 }
 

@@ -17,6 +17,9 @@ cat >engine/docker <<ENGINE
 case "\$*" in
 "inspect registry") echo '[{"Id": "0123456789abcdef", "Name": "/registry", "NetworkSettings": {"Networks": {},
     "Ports": {"5000/tcp": [{"HostIp": "${address%:*}", "HostPort": "${address#*:}"}]}}}]' ;;
+"network inspect build") echo '[{"Name": "build"}]' ;;
+"network inspect absent") exit 1 ;;
+"ps -q --filter network=build") echo registry ;;
 "ps --format {{.Names}}") echo registry ;;
 "save -- app:latest") cat $PWD/$1 ;;
 ps* | network*) ;;
@@ -26,7 +29,16 @@ ENGINE
 chmod +x engine/docker
 PATH=${PATH%%:*}:$PWD/engine:${PATH#*:}
 trap 'kind delete cluster' EXIT
+kubectl config set-context kind-kind --cluster=kind --user=kind
 kind create cluster
+
+anonymous() { kubectl --as system:anonymous -n kube-public get configmap "$@"; }
+anonymous cluster-info -o jsonpath='{.data.kubeconfig}' >public
+exits 1 anonymous kube-root-ca.crt
+view() { kubectl config view --raw -o "jsonpath={$1}" "${@:2}"; }
+is "$(view ..server --kubeconfig public)" https://$node:6443
+is "$(view ..certificate-authority-data --kubeconfig public)" "$(view ..certificate-authority-data)"
+exits 1 grep client public
 
 is "$(exits 7 docker exec other ls -l)" "real: exec other ls -l"
 is "$(docker ps --format '{{.Names}}' | xargs)" "registry $node"
@@ -62,10 +74,23 @@ docker exec $node crictl pull "mirrored.test/${2#*/}"
 docker exec $node crictl rmi "mirrored.test/${2#*/}"
 docker network disconnect kind registry
 is "$(docker network inspect kind -f '{{range .Containers}}{{.Name}}{{end}}')" $node
+
+exits 1 docker network connect absent $node
+docker network connect build $node
+docker exec $node crictl pull "mirrored.test/${2#*/}"
+is "$(docker network inspect kind -f '{{range .Containers}}{{.Name}}{{end}}')" $node
+docker exec $node getent hosts registry.build.
+docker network disconnect build $node
+exits 1 grep -r 0123456789ab ~/.local/share/skiff/clusters --include 'kind-*.json'
+exits 1 docker network disconnect build $node
 kubectl wait pod/web --for condition=Ready --timeout 60s
 
 docker stop -t 1 $node
 exits 1 docker exec $node true
 docker start $node
 docker exec $node test -f /home-link/secret
+
+exits 1 docker rm $node
+is "$(exits 7 docker rm -f $node other | xargs)" "$node real: rm -f other"
+is "$(kind get clusters)" ""
 echo passed
