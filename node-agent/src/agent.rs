@@ -4,7 +4,6 @@ use std::{os::fd::OwnedFd, sync::Arc};
 
 use anyhow::Context as _;
 use skiff_devices::Devices;
-use skiff_host_paths::HostPaths;
 use skiff_image::ImageStore;
 use skiff_image_pull::Puller;
 use skiff_image_pull::share::{Cluster, Holder};
@@ -35,6 +34,7 @@ use crate::{
 
 /// The pods and sockets of the previous agent, and the host's mount namespace.
 pub(crate) struct InheritedState {
+    pub init: Option<crate::machine::Init>,
     pub machine: Option<Arc<skiff_pod_network::MachineRoute>>,
     pub host_mounts: Option<skiff_volume::HostMounts>,
     pub saved: Vec<SavedPod>,
@@ -61,6 +61,7 @@ pub(crate) async fn run(
     reached: &dyn Fn(Stage) -> anyhow::Result<()>,
 ) -> anyhow::Result<Option<RetiringAgent>> {
     let InheritedState {
+        init,
         machine,
         host_mounts,
         saved,
@@ -83,17 +84,21 @@ pub(crate) async fn run(
     let images = ImageStore::open(config.images(entered)).context("open the image store")?;
     let kubelet = KubeletSocket::bind(&config.kubelet, config.node_ip, &config.node_port_addresses)?;
     let (traffic, traffic_starter) = Traffic::new(traffic_config, Arc::clone(&node), kubelet.port(), &tasks);
-    let images = images
+    let mut images = images
         .with_peers(Arc::new(Cluster(Arc::clone(&node))))
         .with_listener_check(Arc::new(registry_check::InAgent(traffic.clone())));
+    if config.machine.is_some() {
+        let files = crate::node_files::of_machine(&config.paths());
+        images = images.with_node_files(files.context("open the node's file tree")?);
+    }
     let capacity = host::capacity(&config.data_dir, config.max_pods);
     info!(node = node.name, ip = %node.host_ip(), rootless = entered.rootless, "node agent starting");
     if let Some(warning) = cgroup::swap::warning(&cgroups, &capacity) {
         tracing::warn!("{warning}");
     }
 
-    let paths = HostPaths::new(&config.data_dir).with_mounts(config.mounts.clone());
-    let puller = Puller::new(Arc::clone(&node), images.clone(), config.dirs());
+    let paths = config.paths();
+    let puller = Puller::new(Arc::clone(&node), images.clone(), config.dirs(), paths.clone());
     let volumes = Volumes::start(
         config.volumes(entered, capacity.clone(), paths.clone(), host_mounts),
         Arc::clone(&node),
@@ -124,7 +129,7 @@ pub(crate) async fn run(
         volumes: volumes.clone(),
     };
     let pods = Pods::start(
-        config.pods(entered, capacity, cgroups),
+        config.pods(entered, capacity, cgroups, init.as_ref().map(|init| init.pid)),
         dependencies,
         saved,
         &tasks,
@@ -197,6 +202,8 @@ pub(crate) async fn run(
         },
         // A spawner must start outside our user namespace: the next agent launches one and adopts the pods.
         _ = spawner_end.readable() => Err(anyhow::anyhow!("the spawner exited")),
+        // The next agent starts another one.
+        error = init_failure(init) => Err(error),
     };
     if !*pods.is_shutting_down().borrow() {
         info!("node agent stopping; pods keep running");
@@ -209,6 +216,18 @@ pub(crate) async fn run(
 /// Returns a descriptor that becomes readable when the spawner exits.
 fn watch_exit(spawner: &Spawner) -> anyhow::Result<AsyncFd<OwnedFd>> {
     skiff_tasks::watch_readable(spawner.pidfd().try_clone_to_owned()?).context("watch the spawner")
+}
+
+/// Waits until the first process of a node that has one exits.
+async fn init_failure(init: Option<crate::machine::Init>) -> anyhow::Error {
+    let Some(init) = init else {
+        return std::future::pending().await;
+    };
+    let ended = async { skiff_tasks::watch_readable(init.pidfd)?.readable().await.map(drop) };
+    match ended.await {
+        Ok(()) => anyhow::anyhow!("the node's first process exited"),
+        Err(error) => anyhow::Error::new(error).context("watch the node's first process"),
+    }
 }
 
 /// Starts eviction, image garbage collection and the holder of cluster images, which all spare the images in

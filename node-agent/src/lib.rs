@@ -154,7 +154,12 @@ fn start(
     if config.machine.is_some() {
         let program = std::env::current_exe().context("find skiff's binary")?;
         let network = network.as_ref().map(|network| &network.namespace);
-        init = Some(machine::start(&config.paths(), &config.run_dir, &program, network)?);
+        init = Some(machine::start(
+            &config.paths(),
+            &config.run_dir,
+            &program,
+            network,
+        )?);
     }
     // This may start a thread, after which the process can neither fork nor join a mount namespace.
     if let Some(network) = network {
@@ -256,7 +261,9 @@ pub fn open_images_of_machine(config: &Config) -> anyhow::Result<skiff_image::Im
         lock: config.run_dir.join(LOCK_FILE),
     };
     let store = skiff_image::ImageStore::open(config.images(enter::entered(user)))?;
-    Ok(store.with_node_files(files).with_listener_check(std::sync::Arc::new(check)))
+    Ok(store
+        .with_node_files(files)
+        .with_listener_check(std::sync::Arc::new(check)))
 }
 
 /// Moves an ordinary user's process into a new user namespace with the agent's id mapping, where files have
