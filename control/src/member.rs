@@ -65,6 +65,8 @@ pub struct Config {
     pub load_balancer_pool: Option<skiff_controllers::Pool>,
     /// The audit log's settings.
     pub audit: Option<skiff_api::audit::Config>,
+    /// The issuer of ServiceAccount tokens; without a name, it gets that of the API server's Service.
+    pub issuer: skiff_api::Issuer,
     /// The OpenID Connect issuers of users.
     pub oidc: Option<skiff_api::oidc::Config>,
     /// The CA of automatic certificates.
@@ -141,7 +143,7 @@ pub async fn start(mut config: Config) -> Result<Member> {
         listen: vec![config.listener],
         tls,
         service_account_keys: pki.service_account_keys(),
-        issuer: format!("https://kubernetes.default.svc.{}", config.cluster_domain),
+        issuer: with_name(config.issuer, &config.cluster_domain),
         service_cidr: config.service_cidr,
         node_ports: skiff_protocol::ports::NODE_PORTS,
         advertise: config.advertise,
@@ -197,6 +199,18 @@ pub async fn start(mut config: Config) -> Result<Member> {
         }
     }
     Ok(member)
+}
+
+/// Returns the issuer of ServiceAccount tokens in a cluster with this DNS domain, unless another is set.
+pub fn default_issuer(cluster_domain: &str) -> String {
+    format!("https://kubernetes.default.svc.{cluster_domain}")
+}
+
+fn with_name(mut issuer: skiff_api::Issuer, cluster_domain: &str) -> skiff_api::Issuer {
+    if issuer.names.is_empty() {
+        issuer.names.push(default_issuer(cluster_domain));
+    }
+    issuer
 }
 
 /// Opens the store, checks that this release can read its log, and lets the peers deliver messages to it.
@@ -551,6 +565,7 @@ mod tests {
             cluster_domain: "cluster.local".into(),
             load_balancer_pool: None,
             audit: None,
+            issuer: skiff_api::Issuer::default(),
             oidc: None,
             acme: None,
             disabled: Vec::new(),

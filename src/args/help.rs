@@ -21,7 +21,7 @@ const COMMON: &str =
     "join token-file no-node nodes lan local-only host-loopback-port manifests private-registry port tls-san";
 
 /// Each heading with its flags. A name that ends in `*` is a prefix, and the first match counts.
-const HEADINGS: [(&str, &str); 10] = [
+const HEADINGS: [(&str, &str); 11] = [
     (
         "Starting",
         "servers timeout forget-flags unset dry-run token local-server recover yes",
@@ -44,6 +44,7 @@ const HEADINGS: [(&str, &str); 10] = [
         "node-* profile max-pods volume-dir kubelet-* eviction-* allowed-unsafe-sysctls seccomp-default swap-behavior",
     ),
     ("Devices", "cdi-* device*"),
+    ("ServiceAccount tokens", "service-account-*"),
     ("Single sign-on", "authentication-config oidc-*"),
     ("Audit log", "audit-*"),
     ("Backups", "backup-*"),

@@ -168,6 +168,7 @@ fn serve(
             follows_links: !is_kind,
             ..config
         }),
+        issuer: args.tokens.issuer()?,
         oidc: args.oidc.config(),
         acme: args.acme.config(),
         disabled: args.disable.clone(),

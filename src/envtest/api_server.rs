@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use skiff_control::{
-    DualRange, KUBERNETES_MAJOR, KUBERNETES_MINOR, audit,
+    DualRange, Issuer, KUBERNETES_MAJOR, KUBERNETES_MINOR, SigningKey, audit,
     pki::MinTls,
     standalone::{self, Scope, Tls},
 };
@@ -23,7 +23,10 @@ use super::{
 };
 use crate::{
     executor, logging,
-    settings::{OidcArgs, values::kubernetes_minor},
+    settings::{
+        OidcArgs,
+        values::{https_url, kubernetes_minor},
+    },
 };
 
 const CONTROLLERS: &str = "SKIFF_ENVTEST_CONTROLLERS";
@@ -59,9 +62,12 @@ struct Args {
     /// CAs of client certificates
     #[arg(long, value_name = "FILE")]
     client_ca_file: Option<PathBuf>,
-    /// Issuer and audience of ServiceAccount tokens
+    /// Issuer and audience of ServiceAccount tokens; may be repeated, and new tokens name the first
     #[arg(long, value_name = "URL", required = true)]
     service_account_issuer: Vec<String>,
+    /// Address of the tokens' public keys in the discovery document
+    #[arg(long, value_name = "URL", value_parser = https_url)]
+    service_account_jwks_uri: Option<String>,
     /// P-256 key that signs ServiceAccount tokens
     #[arg(long, value_name = "FILE")]
     service_account_signing_key_file: PathBuf,
@@ -112,9 +118,6 @@ impl Args {
                 None => flags::ignore(&format!("--{}", unmet.flag)),
             }
         }
-        for issuer in &self.service_account_issuer[1..] {
-            flags::ignore(&format!("--service-account-issuer={issuer}"));
-        }
         let address = SocketAddr::new(self.bind_address, self.secure_port);
         Ok(standalone::Config {
             scope: scope()?,
@@ -123,7 +126,11 @@ impl Args {
             has_node_authorizer: judgement.has_node_authorizer,
             tls: self.tls()?,
             signing_key: self.signing_key()?,
-            issuer: self.service_account_issuer[0].clone(),
+            issuer: Issuer {
+                names: self.service_account_issuer.clone(),
+                jwks_uri: self.service_account_jwks_uri.clone(),
+                keys: Vec::new(),
+            },
             service_cidr: self.service_cluster_ip_range.trunc(),
             node_ports: self.service_node_port_range.clone(),
             audit: self.audit(),
@@ -155,12 +162,12 @@ impl Args {
         let key = key.with_context(|| {
             format!("--service-account-signing-key-file {path:?} must be a P-256 key in PKCS #8")
         })?;
-        let point = key.public_key_raw();
+        let pem = key.serialize_pem();
+        let key = SigningKey::parse(&pem)?;
         let mut is_trusted = false;
         for path in &self.service_account_key_file {
             for block in pem::parse_many(read(path)?).with_context(|| format!("parse {path:?}"))? {
-                // A certificate, a public key and a private key all contain the public point as it is.
-                if block.contents().windows(point.len()).any(|bytes| bytes == point) {
+                if key.is_in(block.contents()) {
                     is_trusted = true;
                 } else {
                     flags::ignore(&format!(
@@ -173,7 +180,7 @@ impl Args {
             is_trusted,
             "no --service-account-key-file matches the signing key"
         );
-        Ok(key.serialize_pem())
+        Ok(pem)
     }
 
     fn audit(&self) -> Option<audit::Config> {

@@ -19,7 +19,7 @@ pub const HARMLESS: &str = "advertise-address allow-metric-* audit-log-* audit-w
     enable-logs-handler enable-priority-and-fairness encryption-provider-* endpoint-reconciler-type etcd-* event-ttl external-hostname \
     goaway-chance http2-* insecure-bind-address insecure-port kubelet-* lease-reuse-* livez-* log* max-* min-* \
     permit-* profiling proxy-client-* request-timeout requestheader-* runtime-config-* service-account-extend-token-expiration \
-    service-account-jwks-uri service-account-lookup show-hidden-* shutdown-* storage-* token-auth-file tracing-* v vmodule watch-cache*";
+    service-account-lookup show-hidden-* shutdown-* storage-* token-auth-file tracing-* v vmodule watch-cache*";
 
 /// The harmless flags with the values that describe skiff.
 const IN_FORCE: &str = "audit-log-format=json contention-profiling=false default-not-ready-toleration-seconds=300 \

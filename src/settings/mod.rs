@@ -42,6 +42,7 @@ pub use self::{
     fixed::{FixedSettings, agent_range},
     flags::{
         Egress, JoinArgs, NodeArgs, OidcArgs, ProxyMode, ScheduleArgs, ServerArgs, SwapBehavior, TlsVersion,
+        read_signing_key,
     },
     given::{CONFIG_VARIABLE, ConfigFile, Flags, GivenSettings, config_dir},
     key::{Key, Lifetime, Part},

@@ -222,6 +222,8 @@ fn samples() -> [&'static str; 2] {
          --kubelet-address=127.0.0.4 --cdi-dir=/d --device-share=a.test/gpu=0",
         "--oidc-issuer-url=https://id.test --oidc-client-id=c --oidc-username-claim=email --oidc-username-prefix=- \
          --oidc-groups-claim=g --oidc-groups-prefix=p: --oidc-required-claim=a=b,c --oidc-ca-file=/c --oidc-signing-algs=ES256 \
+         --service-account-issuer=b --service-account-issuer=https://a.test/x,y --service-account-jwks-uri=https://a.test/k \
+         --service-account-signing-key-file=/k \
          --backup-s3-url=https://s3.test/b --backup-s3-region=r --backup-s3-credentials-file=/s --resolv-conf= --eviction-hard=",
     ]
 }

@@ -48,6 +48,13 @@ pub fn dns_label(text: &str) -> Result<String, &'static str> {
     }
 }
 
+pub fn https_url(text: &str) -> Result<String, &'static str> {
+    match text.parse::<http::Uri>() {
+        Ok(url) if url.scheme_str() == Some("https") => Ok(text.to_owned()),
+        _ => Err("expected an https URL"),
+    }
+}
+
 pub fn key_value(text: &str) -> Result<(String, String), String> {
     let (key, value) = text
         .split_once('=')

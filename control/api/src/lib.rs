@@ -65,6 +65,7 @@ mod watch;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
 use async_trait::async_trait;
+pub use skiff_auth::token::{Issuer, SigningKey};
 pub use skiff_protocol::names::pki::{AUTHORITIES, AUTHORITY, NODE_KEY};
 use skiff_store::Store;
 
@@ -92,8 +93,8 @@ pub struct Config {
     pub tls: Arc<rustls::ServerConfig>,
     /// Signs and checks service-account tokens: PEM of EC P-256 private keys; the first one signs.
     pub service_account_keys: Vec<String>,
-    /// `iss` of tokens and of the discovery document, e.g. `https://kubernetes.default.svc.cluster.local`.
-    pub issuer: String,
+    /// The issuer of service-account tokens.
+    pub issuer: Issuer,
     /// The range of service addresses, e.g. `10.96.0.0/16`; the first is the service `kubernetes`.
     pub service_cidr: DualRange,
     /// The range of node ports. Kubernetes: 30000-32767.

@@ -130,6 +130,11 @@ async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
             ))
         }
         snapshot::PATH => snapshot::answer(app, headers).await,
+        "/.well-known/openid-configuration" | "/openid/v1/jwks"
+            if !app.registry.tokens().is_discoverable() =>
+        {
+            Err(Status::no_such_path())
+        }
         "/.well-known/openid-configuration" => json(app.registry.tokens().discovery().to_string().into()),
         "/openid/v1/jwks" => {
             let text = app.registry.tokens().jwks().to_string();

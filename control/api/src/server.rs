@@ -80,9 +80,9 @@ impl Server {
     /// # Errors
     /// Fails when a key is unusable, a listener is broken, or a thread cannot be created.
     pub async fn start(config: Config) -> Result<Self, StartError> {
-        let oidc = config.oidc.map(|oidc| Oidc::new(oidc, &config.issuer));
+        let oidc = config.oidc.map(|oidc| Oidc::new(oidc, &config.issuer.names));
         let oidc = oidc.transpose()?.map(Arc::new);
-        let tokens = Tokens::new(&config.service_account_keys, &config.issuer)?;
+        let tokens = Tokens::new(&config.service_account_keys, config.issuer)?;
         let codec = Codec::open(config.secrets_key.as_deref(), config.store.clone())?;
         let storage = Storage::new(config.store, codec, tokens, config.profile);
         storage.load_version()?;

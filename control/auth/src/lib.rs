@@ -8,6 +8,7 @@ pub mod bootstrap;
 pub mod node;
 pub mod oidc;
 pub mod rbac;
+mod signing_key;
 pub mod token;
 
 use std::collections::BTreeMap;

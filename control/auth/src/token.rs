@@ -1,23 +1,18 @@
-//! Service-account tokens: bound, signed with ES256, with the claims Kubernetes gives them
+//! Service-account tokens: bound, signed with ES256 or RS256, with the claims Kubernetes gives them
 //! (KEP-1205, "Bound Service Account Tokens").
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use arc_swap::ArcSwap;
-use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
-use jsonwebtoken::{
-    Algorithm, DecodingKey, EncodingKey, Header, Validation,
-    errors::ErrorKind,
-    jwk::{Jwk, ThumbprintHash},
-};
-use ring::{
-    rand::SystemRandom,
-    signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair},
-};
+use jsonwebtoken::{Validation, errors::ErrorKind};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::User;
+pub use crate::signing_key::{SigningKey, UnusableKey};
+use crate::{User, oidc::is_issuer_url};
 
 /// Longest encoded header of a token; ours have about 100 bytes. The header is parsed before the signature is
 /// checked, and `serde_json` recurses without a limit into strings under its reserved keys, so a long one
@@ -50,6 +45,8 @@ pub struct Request {
 pub struct VerifiedToken {
     /// The user, with pod and node in `extra`.
     pub user: Arc<User>,
+    /// The name that the issuer had when it signed the token.
+    pub issuer: String,
     /// The audiences of the token.
     pub audiences: Vec<String>,
     /// The request that the token was issued for. The caller checks that the service account and pod still
@@ -117,89 +114,66 @@ impl From<Reference> for (String, String) {
     }
 }
 
+/// The settings of the issuer of tokens.
+#[derive(Clone, Default)]
+pub struct Issuer {
+    /// The first name is the `iss` of new tokens, and all are the API server's audiences.
+    pub names: Vec<String>,
+    /// The address of the keys in the discovery document; `None`: the usual path below the first name.
+    pub jwks_uri: Option<String>,
+    /// The user's keys, which come before the cluster's.
+    pub keys: Vec<Arc<SigningKey>>,
+}
+
+impl From<&str> for Issuer {
+    fn from(name: &str) -> Self {
+        Self {
+            names: vec![name.to_owned()],
+            ..Self::default()
+        }
+    }
+}
+
 /// Signs and verifies tokens.
 pub struct Tokens {
-    issuer: String,
+    issuer: Issuer,
     /// The first one signs.
-    keys: ArcSwap<Vec<Key>>,
-}
-
-struct Key {
-    /// The parsed private key. jsonwebtoken would parse it again for each token, and has no precomputed
-    /// tables for the curve.
-    signing: EcdsaKeyPair,
-    verifying: DecodingKey,
-    jwk: Jwk,
-    id: String,
-}
-
-impl Key {
-    fn new(pem: &str) -> Result<Self, TokenError> {
-        let invalid = |e: jsonwebtoken::errors::Error| TokenError::Invalid(format!("signing key: {e}"));
-        let signing = EncodingKey::from_ec_pem(pem.as_bytes()).map_err(invalid)?;
-        let mut jwk = Jwk::from_encoding_key(&signing, Algorithm::ES256).map_err(invalid)?;
-        let id = jwk.thumbprint(ThumbprintHash::SHA256).map_err(invalid)?;
-        jwk.common.key_id = Some(id.clone());
-        jwk.common.public_key_use = Some(jsonwebtoken::jwk::PublicKeyUse::Signature);
-        let verifying = DecodingKey::from_jwk(&jwk).map_err(invalid)?;
-        let signing = EcdsaKeyPair::from_pkcs8(
-            &ECDSA_P256_SHA256_FIXED_SIGNING,
-            signing.as_bytes(),
-            &SystemRandom::new(),
-        )
-        .map_err(|e| TokenError::Invalid(format!("signing key: {e}")))?;
-        Ok(Self {
-            signing,
-            verifying,
-            jwk,
-            id,
-        })
-    }
-
-    /// Returns the compact form of a signed token (RFC 7515, section 7.1).
-    fn sign(&self, claims: &Claims) -> Option<String> {
-        let header = Header {
-            kid: Some(self.id.clone()),
-            ..Header::new(Algorithm::ES256)
-        };
-        let parts = [
-            serde_json::to_vec(&header).ok()?,
-            serde_json::to_vec(claims).ok()?,
-        ];
-        let message = parts.map(|part| BASE64_URL_SAFE_NO_PAD.encode(part)).join(".");
-        let signature = self.signing.sign(&SystemRandom::new(), message.as_bytes()).ok()?;
-        Some(format!("{message}.{}", BASE64_URL_SAFE_NO_PAD.encode(signature)))
-    }
+    keys: ArcSwap<Vec<Arc<SigningKey>>>,
 }
 
 impl Tokens {
-    /// Takes EC P-256 private keys in PEM (PKCS#8) and the issuer URL. The first key signs; tokens of all of
-    /// them verify.
+    /// Takes the cluster's private keys in PEM. The first key signs, unless the issuer has keys; tokens of all
+    /// of them verify.
     ///
     /// # Errors
-    /// When a PEM is no such key, or there is none.
-    pub fn new(keys: &[String], issuer: &str) -> Result<Self, TokenError> {
+    /// When a PEM is no signing key, there is none, or the issuer has no name.
+    pub fn new(keys: &[String], issuer: impl Into<Issuer>) -> Result<Self, TokenError> {
         let tokens = Self {
-            issuer: issuer.to_owned(),
+            issuer: issuer.into(),
             keys: ArcSwap::default(),
         };
+        if tokens.issuer.names.is_empty() {
+            return Err(TokenError::Invalid("there is no issuer".into()));
+        }
         tokens.set_keys(keys)?;
         Ok(tokens)
     }
 
-    /// Replaces the keys.
+    /// Replaces the cluster's keys.
     ///
     /// # Errors
     /// As [`Tokens::new`]; nothing has changed then.
     pub fn set_keys(&self, keys: &[String]) -> Result<(), TokenError> {
-        let keys = keys
-            .iter()
-            .map(|pem| Key::new(pem))
-            .collect::<Result<Vec<Key>, _>>()?;
         if keys.is_empty() {
             return Err(TokenError::Invalid("there is no signing key".into()));
         }
-        self.keys.store(Arc::new(keys));
+        let mut all = self.issuer.keys.clone();
+        for pem in keys {
+            let key =
+                SigningKey::of_cluster(pem).map_err(|e| TokenError::Invalid(format!("signing key: {e}")))?;
+            all.push(Arc::new(key));
+        }
+        self.keys.store(Arc::new(all));
         Ok(())
     }
 
@@ -226,13 +200,18 @@ impl Tokens {
     /// # Errors
     /// When signing fails.
     pub fn reissue(&self, token: &VerifiedToken, now: i64) -> Result<(String, i64), TokenError> {
-        self.issue_with_id(&token.request, token.id.clone(), now)
+        let mut request = token.request.clone();
+        // The successor names the present issuer, so it needs the API server's present audiences.
+        if request.audiences.contains(&token.issuer) && token.issuer != self.issuer() {
+            request.audiences.clear();
+        }
+        self.issue_with_id(&request, token.id.clone(), now)
     }
 
     fn issue_with_id(&self, request: &Request, id: String, now: i64) -> Result<(String, i64), TokenError> {
         let expires_at = now + request.expiration_seconds;
         let audiences = if request.audiences.is_empty() {
-            vec![self.issuer.clone()]
+            self.issuer.names.clone()
         } else {
             request.audiences.clone()
         };
@@ -240,7 +219,7 @@ impl Tokens {
             aud: audiences,
             exp: expires_at,
             iat: now,
-            iss: self.issuer.clone(),
+            iss: self.issuer().to_owned(),
             jti: id,
             kubernetes: BoundClaims {
                 namespace: request.namespace.clone(),
@@ -264,17 +243,14 @@ impl Tokens {
         Ok((token, expires_at))
     }
 
-    /// Verifies signature, issuer and times. The caller compares audiences.
+    /// Verifies signature and times. The caller compares audiences.
+    ///
+    /// The issuer's name is not compared: the signature shows where a token is from, and pods keep their
+    /// tokens when the name changes.
     ///
     /// # Errors
     /// `Expired`, or `Invalid` for anything that was not signed here.
     pub fn verify(&self, token: &str, now: i64) -> Result<VerifiedToken, TokenError> {
-        let mut validation = Validation::new(Algorithm::ES256);
-        validation.set_issuer(&[&self.issuer]);
-        validation.validate_aud = false;
-        // The library reads the system's clock; ours is a parameter.
-        validation.validate_exp = false;
-        validation.validate_nbf = false;
         let invalid = |reason: &str| TokenError::Invalid(reason.to_owned());
         if token
             .rsplitn(3, '.')
@@ -287,6 +263,11 @@ impl Tokens {
         let keys = self.keys.load();
         let key = keys.iter().find(|key| header.kid.as_ref() == Some(&key.id));
         let key = key.ok_or_else(|| invalid("it was signed by an unknown key"))?;
+        let mut validation = Validation::new(key.algorithm());
+        validation.validate_aud = false;
+        // The library reads the system's clock; ours is a parameter.
+        validation.validate_exp = false;
+        validation.validate_nbf = false;
         let claims = jsonwebtoken::decode::<Claims>(token, &key.verifying, &validation)
             .map_err(|e| match e.kind() {
                 ErrorKind::ExpiredSignature => TokenError::Expired,
@@ -322,6 +303,7 @@ impl Tokens {
         let user = Arc::new(user(&request, &claims.jti));
         Ok(VerifiedToken {
             user,
+            issuer: claims.iss,
             audiences: claims.aud,
             request,
             expires_at: claims.exp,
@@ -336,20 +318,42 @@ impl Tokens {
         json!({ "keys": keys.iter().map(|key| &key.jwk).collect::<Vec<_>>() })
     }
 
+    /// Whether the keys and the discovery document are served. As in Kubernetes, that needs an https URL as
+    /// the issuer.
+    pub fn is_discoverable(&self) -> bool {
+        is_issuer_url(self.issuer())
+    }
+
     /// `/.well-known/openid-configuration`.
     pub fn discovery(&self) -> Value {
+        let usual = || format!("{}/openid/v1/jwks", self.issuer().trim_end_matches('/'));
+        let keys = self.keys.load();
+        let algorithms = BTreeSet::from_iter(keys.iter().map(|key| format!("{:?}", key.algorithm())));
         json!({
-            "issuer": self.issuer,
-            "jwks_uri": format!("{}/openid/v1/jwks", self.issuer.trim_end_matches('/')),
+            "issuer": self.issuer(),
+            "jwks_uri": self.issuer.jwks_uri.clone().unwrap_or_else(usual),
             "response_types_supported": ["id_token"],
             "subject_types_supported": ["public"],
-            "id_token_signing_alg_values_supported": ["ES256"],
+            "id_token_signing_alg_values_supported": algorithms,
         })
     }
 
-    /// The issuer, which is also the API server's own audience.
+    /// The `iss` of new tokens.
     pub fn issuer(&self) -> &str {
-        &self.issuer
+        &self.issuer.names[0]
+    }
+
+    /// The API server's own audiences, which are the names of the issuer.
+    pub fn audiences(&self) -> &[String] {
+        &self.issuer.names
+    }
+
+    /// Returns the audiences with which a token is meant for the API server. The token's own issuer counts,
+    /// because that was an audience of the API server when it was signed.
+    pub fn api_audiences<'a>(&self, token: &'a VerifiedToken) -> impl Iterator<Item = &'a String> {
+        let is_own =
+            move |audience: &&String| **audience == token.issuer || self.audiences().contains(audience);
+        token.audiences.iter().filter(is_own)
     }
 }
 
@@ -385,6 +389,8 @@ fn user(request: &Request, token_id: &str) -> User {
 
 #[cfg(test)]
 mod tests {
+    use jsonwebtoken::{Algorithm, DecodingKey};
+
     use super::*;
 
     const NOW: i64 = 1_800_000_000;
@@ -416,6 +422,40 @@ mod tests {
         assert!(!tokens.has_key(&verified.key_id));
         tokens.verify(&second, NOW).unwrap();
         assert!(tokens.set_keys(&[]).is_err());
+    }
+
+    #[test]
+    fn a_token_for_the_api_server_and_its_successor_outlast_the_issuers_name() {
+        let keys = [key()];
+        let before = Tokens::new(&keys, "https://a").unwrap();
+        let issuer = Issuer {
+            names: vec!["b".into(), "https://c".into()],
+            ..Issuer::default()
+        };
+        let after = Tokens::new(&keys, issuer).unwrap();
+        let issue = |tokens: &Tokens, audiences: &[&str]| {
+            let audiences = audiences.iter().map(ToString::to_string).collect();
+            let (token, _) = tokens
+                .issue(
+                    &Request {
+                        audiences,
+                        ..request()
+                    },
+                    NOW,
+                )
+                .unwrap();
+            after.verify(&token, NOW).unwrap()
+        };
+        let accepted = |token: &VerifiedToken| Vec::from_iter(after.api_audiences(token).cloned());
+        let old = issue(&before, &[]);
+        assert_eq!(accepted(&old), ["https://a"]);
+        let successor = after.verify(&after.reissue(&old, NOW).unwrap().0, NOW).unwrap();
+        assert_eq!(successor.issuer, "b");
+        assert_eq!(accepted(&successor), ["b", "https://c"]);
+        assert_eq!(accepted(&issue(&after, &["https://c"])), ["https://c"]);
+        assert!(accepted(&issue(&before, &["vault"])).is_empty());
+        assert!(accepted(&issue(&after, &["https://a"])).is_empty());
+        assert!(before.is_discoverable() && !after.is_discoverable());
     }
 
     fn request() -> Request {

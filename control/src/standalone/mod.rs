@@ -22,7 +22,7 @@ pub struct Config {
     /// The P-256 key that signs ServiceAccount tokens, in PEM.
     pub signing_key: String,
     /// The issuer of ServiceAccount tokens.
-    pub issuer: String,
+    pub issuer: skiff_api::Issuer,
     /// The addresses of Services.
     pub service_cidr: DualRange,
     /// The range of node ports.

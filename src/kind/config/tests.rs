@@ -169,7 +169,7 @@ fn a_request_for_what_skiff_does_anyway_is_silent() {
             r#"{enable-admission-plugins: "PodSecurity,NodeRestriction", authorization-mode: "Node,RBAC"}"#,
         ),
         &api_flags("{disable-admission-plugins: AlwaysDeny, enable-aggregator-routing: true}"),
-        &api_flags("[{name: service-account-issuer, value: https://kubernetes.default.svc.cluster.local}]"),
+        &api_flags("[{name: service-account-signing-key-file, value: /etc/kubernetes/pki/sa.key}]"),
     ] {
         let plan = plan(body).unwrap();
         assert_eq!(
@@ -182,7 +182,7 @@ fn a_request_for_what_skiff_does_anyway_is_silent() {
         "featureGates: {DynamicResourceAllocation: true}",
         "runtimeConfig: {api/alpha: true}",
         "containerdConfigPatches: [\"plugins.cri.registry.config_path = '/etc/docker/certs.d'\"]",
-        &api_flags("{service-account-issuer: https://other.test}"),
+        &api_flags("{api-audiences: https://other.test}"),
         &api_flags("{audit-log-path: /var/log/audit.log}"),
     ] {
         assert_eq!(plan(body).unwrap().warnings.len(), 1, "{body}");

@@ -7,7 +7,7 @@ use serde_json::Value;
 use skiff_control::standalone::Plugin;
 use skiff_protocol::ports::NODE_PORTS;
 
-use super::{fields, text, texts, walk};
+use super::{fields, text, texts, tokens, walk};
 use crate::{
     envtest::judge::{self, Flag},
     kind::config::Plan,
@@ -16,7 +16,7 @@ use crate::{
 };
 
 pub const KIND: &str = "ClusterConfiguration";
-const API_FLAGS: &str = "ClusterConfiguration.apiServer.extraArgs";
+pub(super) const API_FLAGS: &str = "ClusterConfiguration.apiServer.extraArgs";
 
 /// The flags of the API server that are settings of the same name. Those in [`FILES`] name a file to read.
 const SETTINGS: &str = "audit-log-maxage audit-log-maxbackup audit-log-maxsize oidc-client-id oidc-groups-claim \
@@ -24,18 +24,20 @@ const SETTINGS: &str = "audit-log-maxage audit-log-maxbackup audit-log-maxsize o
 const FILES: &str = "audit-policy-file authentication-config oidc-ca-file";
 
 /// The flags for the API server's address, certificates and tokens, which a cluster chooses itself.
-const CHOSEN: &str = "api-audiences bind-address cert-dir client-ca-file cloud-provider secure-port \
-    service-account-api-audiences service-account-issuer service-account-key-file service-account-max-token-expiration \
-    service-account-signing-key-file service-node-port-range tls-*";
+const CHOSEN: &str = "bind-address cert-dir client-ca-file cloud-provider secure-port \
+    service-account-max-token-expiration service-node-port-range tls-*";
+
+/// The flags that skiff lacks, without which a test of access or auditing could pass for the wrong reason.
+const UNTESTABLE: &str =
+    "audit-webhook-* authentication-token-webhook-* encryption-provider-* token-auth-file";
 
 /// The flags that kubeadm gives the API server unless a patch has them.
 const KUBEADM_FLAGS: [(&str, &str); 2] = [("allow-privileged", "true"), ("authorization-mode", "Node,RBAC")];
 
 /// The flags with which kubeadm makes the control plane use the cluster's own address, keys and ranges.
 const OWN: &str = "allocate-node-cidrs=true client-ca-file=/etc/kubernetes/pki/ca.crt leader-elect=true \
-    node-cidr-mask-size-ipv6=64 secure-port=6443 service-account-key-file=/etc/kubernetes/pki/sa.pub \
-    service-account-private-key-file=/etc/kubernetes/pki/sa.key \
-    service-account-signing-key-file=/etc/kubernetes/pki/sa.key";
+    node-cidr-mask-size-ipv6=64 secure-port=6443 \
+    service-account-private-key-file=/etc/kubernetes/pki/sa.key";
 
 /// Returns the texts with which the document chooses a version, the strongest last.
 pub fn versions(document: &Value) -> Result<Vec<String>> {
@@ -126,6 +128,7 @@ fn api_server(plan: &mut Plan, node: &Profile, server: &Value) -> Result<()> {
             flags.push((flag.to_owned(), value.to_owned()));
         }
     }
+    tokens::translate(plan, node, &server["extraVolumes"], &mut flags)?;
     let has_audit_log = has(&flags, "audit-policy-file") && has(&flags, "audit-log-path");
     let mut others = Vec::new();
     for (flag, value) in flags {
@@ -165,6 +168,9 @@ fn api_setting(plan: &mut Plan, node: &Profile, server: &Value, flag: &str, valu
         ("service-cluster-ip-range", _) => plan.set("service-cidr", value),
         ("tls-min-version", "VersionTLS12") => plan.set(flag, "1.2"),
         ("tls-min-version", "VersionTLS13") => plan.set(flag, "1.3"),
+        _ if is_listed(UNTESTABLE, flag) => {
+            bail!("--{flag} is not supported, and a test could pass without it")
+        }
         _ if is_listed(SETTINGS, flag) => plan.add(flag, value),
         _ if is_listed(FILES, flag) => {
             let path = on_node()?;
@@ -176,7 +182,7 @@ fn api_setting(plan: &mut Plan, node: &Profile, server: &Value, flag: &str, valu
         _ if is_listed(CHOSEN, flag) => {
             // A mount can put the user's own key at kubeadm's path.
             let is_own_file = value.starts_with('/') && plan.mounted_file(node, &on_node()?)?.is_some();
-            if is_own_file || !is_chosen_anyway(plan, flag, value) {
+            if is_own_file || !is_chosen_anyway(flag, value) {
                 plan.ignore(&format!("{API_FLAGS}.{flag}"));
             }
         }
@@ -185,11 +191,8 @@ fn api_setting(plan: &mut Plan, node: &Profile, server: &Value, flag: &str, valu
     Ok(true)
 }
 
-fn is_chosen_anyway(plan: &Plan, flag: &str, value: &str) -> bool {
+fn is_chosen_anyway(flag: &str, value: &str) -> bool {
     match flag {
-        "api-audiences" | "service-account-api-audiences" | "service-account-issuer" => {
-            value == format!("https://kubernetes.default.svc.{}", plan.cluster_domain())
-        }
         "bind-address" => value == "0.0.0.0",
         "service-node-port-range" => value == format!("{}-{}", NODE_PORTS.start(), NODE_PORTS.end()),
         _ => is_listed(OWN, &format!("{flag}={value}")),
@@ -198,7 +201,7 @@ fn is_chosen_anyway(plan: &Plan, flag: &str, value: &str) -> bool {
 
 /// Returns the node's path for a path in the API server's container. kubeadm's own volumes have the same path
 /// in both.
-fn on_node(volumes: &Value, path: &Path) -> Result<PathBuf> {
+pub(super) fn on_node(volumes: &Value, path: &Path) -> Result<PathBuf> {
     ensure!(path.is_absolute(), "{path:?} is not absolute");
     let mut found = Vec::new();
     for volume in volumes.as_array().into_iter().flatten() {

@@ -9,6 +9,7 @@ pub mod containerd;
 pub mod control_plane;
 mod documents;
 pub mod kubelet;
+mod tokens;
 
 use anyhow::{Result, bail};
 use serde_json::Value;

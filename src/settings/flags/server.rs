@@ -7,7 +7,7 @@ use std::{
 
 use skiff_control::{Component, DualRange, KubernetesVersion, Pool};
 
-use super::{AcmeArgs, OidcArgs, ScheduleArgs};
+use super::{AcmeArgs, OidcArgs, ScheduleArgs, TokenArgs};
 use crate::{
     server_url::API_PORT,
     settings::{
@@ -105,6 +105,7 @@ settings! {
         pub audit_log_maxage: u64 => Remembered,
     }
     sections {
+        pub tokens: TokenArgs,
         pub oidc: OidcArgs,
         pub acme: AcmeArgs,
         pub backups: ScheduleArgs,

@@ -58,7 +58,7 @@ pub(crate) async fn authenticate(
             });
         }
     };
-    if !verified.audiences.iter().any(|a| a == storage.tokens().issuer()) {
+    if storage.tokens().api_audiences(&verified).next().is_none() {
         return Err(Status::unauthorized());
     }
     Ok(verified.user.clone())

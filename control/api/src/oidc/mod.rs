@@ -76,13 +76,13 @@ pub(crate) struct Oidc {
 }
 
 impl Oidc {
-    /// Checks the configuration, without contacting an issuer. `own_issuer` is that of ServiceAccount tokens.
-    pub(crate) fn new(config: Config, own_issuer: &str) -> Result<Self, ConfigError> {
+    /// Checks the configuration, without contacting an issuer. `own_issuers` are those of ServiceAccounts.
+    pub(crate) fn new(config: Config, own_issuers: &[String]) -> Result<Self, ConfigError> {
         let (configuration, file) = match config {
             Config::Flags { rules, ca_file } => (from_flags(*rules, ca_file)?, None),
             Config::File(path) => {
                 let text = read(&path).map_err(|error| ConfigError::ReadFile(path.clone(), error))?;
-                (parse(&path, &text, own_issuer)?, Some((path, text)))
+                (parse(&path, &text, own_issuers)?, Some((path, text)))
             }
         };
         let oidc = Self {
@@ -127,7 +127,7 @@ impl Oidc {
                 () = self.follow_keys() => return,
                 changed = next_change(path, &mut known) => changed,
             };
-            match changed.and_then(|text| self.reload(path, &text, storage.tokens().issuer())) {
+            match changed.and_then(|text| self.reload(path, &text, storage.tokens().audiences())) {
                 Ok(()) => tracing::info!(?path, "reloaded the authentication configuration"),
                 Err(error) => {
                     let error = skiff_support::chain(&error);
@@ -144,8 +144,8 @@ impl Oidc {
         join(following, std::future::pending::<()>()).await;
     }
 
-    fn reload(&self, path: &Path, text: &[u8], own_issuer: &str) -> Result<(), ConfigError> {
-        let configuration = parse(path, text, own_issuer)?;
+    fn reload(&self, path: &Path, text: &[u8], own_issuers: &[String]) -> Result<(), ConfigError> {
+        let configuration = parse(path, text, own_issuers)?;
         if configuration.anonymous != self.anonymous {
             return Err(ConfigError::AnonymousChanged(path.to_owned()));
         }
@@ -187,8 +187,8 @@ fn from_flags(rules: Rules, ca_file: Option<PathBuf>) -> Result<Configuration, C
     })
 }
 
-fn parse(path: &Path, text: &[u8], own_issuer: &str) -> Result<Configuration, ConfigError> {
-    Configuration::parse(text, own_issuer).map_err(|error| ConfigError::InvalidFile(path.to_owned(), error))
+fn parse(path: &Path, text: &[u8], own_issuers: &[String]) -> Result<Configuration, ConfigError> {
+    Configuration::parse(text, own_issuers).map_err(|error| ConfigError::InvalidFile(path.to_owned(), error))
 }
 
 fn read(path: &Path) -> io::Result<Vec<u8>> {

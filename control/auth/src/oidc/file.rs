@@ -56,11 +56,11 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// Parses YAML or JSON. `own_issuer` is that of ServiceAccount tokens, which the file may not name.
+    /// Parses YAML or JSON. `own_issuers` are those of ServiceAccount tokens, which the file may not name.
     ///
     /// # Errors
     /// The first fault in the file.
-    pub fn parse(text: &[u8], own_issuer: &str) -> Result<Self, FileError> {
+    pub fn parse(text: &[u8], own_issuers: &[String]) -> Result<Self, FileError> {
         let (document, problems) = yaml::parse::<Value>(text)?;
         if let Some(problem) = problems.into_iter().next() {
             return Err(FileError::Ambiguous(problem));
@@ -85,7 +85,7 @@ impl Configuration {
             &format!("may have at most {MAX_ISSUERS} items"),
         )?;
         jwt.ensure_unique(&["/issuer/url", "/issuer/discoveryURL"])?;
-        let authenticators = entries.iter().map(|entry| read_authenticator(entry, own_issuer));
+        let authenticators = entries.iter().map(|entry| read_authenticator(entry, own_issuers));
         Ok(Self {
             authenticators: authenticators.collect::<Result<_, _>>()?,
             anonymous: read_anonymous(&anonymous)?,
@@ -115,14 +115,14 @@ fn read_anonymous(anonymous: &Field<'_>) -> Result<AnonymousAccess, FileError> {
     Ok(AnonymousAccess::Only(paths))
 }
 
-fn read_authenticator(entry: &Field<'_>, own_issuer: &str) -> Result<Authenticator, FileError> {
+fn read_authenticator(entry: &Field<'_>, own_issuers: &[String]) -> Result<Authenticator, FileError> {
     let [issuer, claim_rules, mappings, user_rules] = entry.members([
         "issuer",
         "claimValidationRules",
         "claimMappings",
         "userValidationRules",
     ])?;
-    let (issuer, audiences) = read_issuer(&issuer, own_issuer)?;
+    let (issuer, audiences) = read_issuer(&issuer, own_issuers)?;
     let mut mapping = read_mappings(&mappings)?;
     read_claim_rules(&claim_rules, &mut mapping)?;
     read_user_rules(&user_rules, &mut mapping)?;
@@ -140,7 +140,7 @@ fn read_authenticator(entry: &Field<'_>, own_issuer: &str) -> Result<Authenticat
 }
 
 /// Returns the issuer and its accepted audiences.
-fn read_issuer(issuer: &Field<'_>, own_issuer: &str) -> Result<(Issuer, Vec<String>), FileError> {
+fn read_issuer(issuer: &Field<'_>, own_issuers: &[String]) -> Result<(Issuer, Vec<String>), FileError> {
     const NOT_HTTPS: &str = "must be an https URL without a user, query or fragment";
     let [url, discovery, authority, audiences, policy, egress] = issuer.members([
         "url",
@@ -157,7 +157,7 @@ fn read_issuer(issuer: &Field<'_>, own_issuer: &str) -> Result<(Issuer, Vec<Stri
     };
     url.ensure(is_issuer_url(&read.url), NOT_HTTPS)?;
     url.ensure(
-        read.url != own_issuer,
+        !own_issuers.contains(&read.url),
         "is the issuer of this cluster's ServiceAccount tokens",
     )?;
     discovery.ensure(

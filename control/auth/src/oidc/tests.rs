@@ -168,7 +168,7 @@ fn file(changes: &Value) -> Value {
 }
 
 fn parse(file: &Value) -> Result<Configuration, FileError> {
-    Configuration::parse(file.to_string().as_bytes(), "https://own.example")
+    Configuration::parse(file.to_string().as_bytes(), &["https://own.example".into()])
 }
 
 fn cases(name: &str) -> Vec<Value> {
@@ -265,7 +265,7 @@ fn a_fault_in_a_file_is_named_by_its_path() {
             .to_string()
             .starts_with("jwt[1]: repeats")
     );
-    let repeated = Configuration::parse(b"jwt: []\njwt: []", "");
+    let repeated = Configuration::parse(b"jwt: []\njwt: []", &[]);
     assert!(matches!(repeated, Err(FileError::Ambiguous(_))));
 }
 
@@ -279,7 +279,7 @@ fn no_misspelt_key_is_ignored() {
         for (end, _) in text.match_indices("\":") {
             let misspelt = format!("{}x{}", &text[..end], &text[end..]);
             assert!(
-                Configuration::parse(misspelt.as_bytes(), "").is_err(),
+                Configuration::parse(misspelt.as_bytes(), &[]).is_err(),
                 "{misspelt}"
             );
         }

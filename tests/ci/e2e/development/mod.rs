@@ -10,6 +10,7 @@ mod kind_addresses;
 mod kind_patches;
 mod kind_pulls;
 mod kind_system;
+mod kind_tokens;
 pub mod laptop;
 mod manifests;
 mod named;

@@ -38,9 +38,13 @@ pub(super) async fn review(app: &App, spec: &Value) -> Result<Value, Status> {
             "token is required for TokenReview in authentication",
         ));
     }
-    let own = vec![app.registry.tokens().issuer().to_owned()];
+    let tokens = app.registry.tokens();
+    let mut own = tokens.audiences().to_vec();
     let (user, audiences) = match app.tokens.verify(&app.registry, token.as_bytes()).await {
-        Ok(verified) => (User::clone(&verified.user), verified.audiences.clone()),
+        Ok(verified) => {
+            own = tokens.api_audiences(&verified).cloned().collect();
+            (User::clone(&verified.user), verified.audiences.clone())
+        }
         Err(_) => match app.verify_id_token(token.as_bytes()).await {
             // An ID token is for this API server, whatever its client id.
             Some(Ok(user)) => (user, own.clone()),
@@ -119,7 +123,7 @@ pub(crate) fn request(
     let is_for_this_server = request
         .audiences
         .iter()
-        .all(|audience| audience == registry.tokens().issuer());
+        .all(|audience| registry.tokens().audiences().contains(audience));
     if seconds == MOUNTED && request.pod.is_some() && is_for_this_server {
         request.expiration_seconds = EXTENDED;
     }
@@ -136,7 +140,7 @@ pub(crate) fn request(
     metadata.insert("creationTimestamp".into(), json!(meta::rfc3339(meta::now())));
     object["spec"]["expirationSeconds"] = json!(seconds);
     if request.audiences.is_empty() {
-        object["spec"]["audiences"] = json!([registry.tokens().issuer()]);
+        object["spec"]["audiences"] = json!(registry.tokens().audiences());
     }
     meta::child(&mut object, "spec")
         .entry("boundObjectRef")
@@ -181,7 +185,7 @@ fn check_audiences(
         .flat_map(|volume| list(volume, "projected.sources"));
     let mut tokens = sources.filter_map(|source| source.get("serviceAccountToken"));
     let has_audience = |token: &Value| match meta::text(token, "audience") {
-        "" => audience == issuer,
+        "" => registry.tokens().audiences().iter().any(|own| own == audience),
         named => audience == named,
     };
     let is_needed = tokens.any(has_audience) || registry.csi_token_requests(pod).iter().any(has_audience);
