@@ -32,9 +32,10 @@ trap 'kind delete cluster' EXIT
 kubectl config set-context kind-kind --cluster=kind --user=kind
 kind create cluster
 
-anonymous() { kubectl --as system:anonymous -n kube-public get configmap "$@"; }
-anonymous cluster-info -o jsonpath='{.data.kubeconfig}' >public
-exits 1 anonymous kube-root-ca.crt
+anonymous() { kubectl --as system:anonymous get --raw "/api/v1/namespaces/kube-public/configmaps$1"; }
+anonymous /cluster-info >/dev/null
+exits 1 anonymous ""
+kubectl -n kube-public get configmap cluster-info -o jsonpath='{.data.kubeconfig}' >public
 view() { kubectl config view --raw -o "jsonpath={$1}" "${@:2}"; }
 is "$(view ..server --kubeconfig public)" https://$node:6443
 is "$(view ..certificate-authority-data --kubeconfig public)" "$(view ..certificate-authority-data)"
@@ -75,13 +76,15 @@ docker exec $node crictl rmi "mirrored.test/${2#*/}"
 docker network disconnect kind registry
 is "$(docker network inspect kind -f '{{range .Containers}}{{.Name}}{{end}}')" $node
 
+# An unknown name goes to the machine's name server, which this network lacks.
+resolves() { docker exec -e 'RES_OPTIONS=timeout:2 attempts:1' $node getent hosts "$1"; }
 exits 1 docker network connect absent $node
 docker network connect build $node
 docker exec $node crictl pull "mirrored.test/${2#*/}"
 is "$(docker network inspect kind -f '{{range .Containers}}{{.Name}}{{end}}')" $node
-docker exec $node getent hosts registry.build.
+resolves registry.build.
 docker network disconnect build $node
-exits 1 grep -r 0123456789ab ~/.local/share/skiff/clusters --include 'kind-*.json'
+exits 2 resolves registry.build.
 exits 1 docker network disconnect build $node
 kubectl wait pod/web --for condition=Ready --timeout 60s
 
