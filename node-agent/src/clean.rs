@@ -8,6 +8,7 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use skiff_pod::{offline, saved, supervisors};
 use skiff_runtime::supervisor;
+use skiff_sys::mount_point::is_mount_point;
 use skiff_volume::{self as volume, entries};
 use tracing::warn;
 
@@ -122,7 +123,11 @@ pub fn clean(config: &Config, stopping: Stopping) -> anyhow::Result<()> {
     let mut parents = Vec::new();
     let mut links = None;
     if stopping == Stopping::Final {
-        parents.extend([data.join("pods"), data.join("logs")]);
+        parents.push(data.join("pods"));
+        // A kind node may still have a folder of the user mounted there.
+        if config.lan.is_none() || !is_mount_point(&data.join("logs"))? {
+            parents.push(data.join("logs"));
+        }
         links = Some(data.join(skiff_host_paths::log_links::DIR));
     } else {
         // The next agent removes these files and the logs if their pods have been deleted meanwhile.

@@ -53,6 +53,9 @@ pub struct Manifest {
     /// The volumes whose files follow the snapshot, in their order. Version 1 has none.
     #[serde(default)]
     pub volumes: Vec<SavedVolume>,
+    /// Whether the cluster is one of `kind create`, whose pods expect nodes with files of their own.
+    #[serde(default)]
+    pub is_kind: bool,
 }
 
 /// A volume whose files are in a backup.
@@ -87,6 +90,7 @@ impl Manifest {
             keys: pki.keys()?,
             settings: record.ok().map(|record| record.settings),
             volumes: volumes.to_vec(),
+            is_kind: topology::is_of_kind(paths)?,
         }))
     }
 }

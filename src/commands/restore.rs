@@ -17,7 +17,7 @@ use crate::{
     paths::{Paths, exists},
     server_state,
     settings::{self, Layer, Record},
-    topology::{Layout, Node},
+    topology::{self, Layout, Node},
 };
 
 /// Fills a data directory without a store from a backup. Nothing changes before the whole file has been
@@ -52,6 +52,13 @@ pub fn run(paths: &Paths, args: &RestoreArgs) -> Result<()> {
         Ok(manifest)
     });
     let mut manifest = verified.with_context(|| format!("{:?} is corrupt, or is not a backup", args.file))?;
+    ensure!(
+        !manifest.is_kind || topology::is_of_kind(paths)?,
+        "this is a backup of a kind cluster, whose hostPath volumes would get this machine's files here: run `kind create \
+         cluster` with the same configuration, then {} and {} for that cluster, and restore into it",
+        remedy!("down"),
+        remedy!("server reset")
+    );
     if args.objects_only {
         manifest.volumes.clear();
     }

@@ -57,11 +57,19 @@ pub fn pool_of(node: &Paths) -> Result<Option<Pool>> {
         return Ok(None);
     };
     Ok(Layout::read(cluster)?.aliases().map(|aliases| {
+        let own = aliases.published.network();
+        let at = |start: Ipv4Addr, third, last| start | Ipv4Addr::new(0, 0, third, last);
+        let all = SUBNET.network();
         let network = PoolNetwork {
-            all: SUBNET,
+            // These lie above the containers, above the cluster's nodes, and above all clusters.
+            spare: [
+                (at(all, 0, 100), at(all, 0, 255)),
+                (at(own, 0, 200), at(own, 0, 255)),
+                (at(all, 129, 0), at(all, 255, 254)),
+            ],
             nodes: aliases.real,
         };
-        let [first, last] = assigned(aliases.published.network());
+        let [first, last] = assigned(own);
         Pool::within(network, first..=last)
     }))
 }

@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::{
     redirect::{Create, Notice, Placement, is_kernel_path},
-    tree::{Machine, Mount, PROGRAM},
+    tree::{KIND_VERSION, Machine, Mount, PROGRAM},
     view::{Part, is_above_kubelet_paths},
 };
 

@@ -114,10 +114,9 @@ impl HostPaths {
         // A tree that cannot be inspected counts as data.
         let has_tree = matches!(self.has_tree(), Ok(true));
         let is_given = |place: &Path| {
-            has_tree
-                && place
-                    .strip_prefix(&root)
-                    .is_ok_and(|rest| is_seeded(&join("/".as_ref(), rest)))
+            let path = join("/".as_ref(), place.strip_prefix(&root).unwrap_or(place));
+            // The mount point of a single file is empty.
+            has_tree && (is_seeded(&path) || place.symlink_metadata().is_ok_and(|file| file.len() == 0))
         };
         has_files(&root, is_given).then_some(root)
     }

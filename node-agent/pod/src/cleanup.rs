@@ -85,14 +85,10 @@ impl Leftovers {
             }
         }
         let mut logs = entries(&dirs.data.join("logs"));
-        // Pods that mount /var/log/pods may have directories of their own there.
+        // Pods that mount /var/log/pods, and the user of a kind node, may have directories of their own there.
         logs.retain(|dir| {
-            dir.file_name()
-                .unwrap_or_default()
-                .to_string_lossy()
-                .split('_')
-                .count()
-                == 3
+            let name = dir.file_name().unwrap_or_default().to_string_lossy();
+            matches!(Vec::from_iter(name.split('_'))[..], [_, _, uid] if uuid::Uuid::try_parse(uid).is_ok())
         });
         for dir in [entries(&dirs.data.join("pods")), logs].concat() {
             if let Some(uid) = uid_of(&dir) {
@@ -148,23 +144,20 @@ mod tests {
             data: at("data"),
             run: at("run"),
         };
-        std::fs::create_dir_all(at("data/logs/collector")).unwrap();
+        std::fs::create_dir_all(at("data/logs/notes_of_mine")).unwrap();
+        let text = |uid: u8| uuid::Uuid::from_u128(uid.into()).to_string();
         // Each bit of a pod's UID stands for one thing that is left of it.
         let parts = |uid: u8| {
-            let all = [
-                format!("data/pods/{uid}"),
-                format!("data/logs/n_p_{uid}"),
-                format!("run/pods/{uid}"),
-            ];
+            let all = ["data/pods/", "data/logs/n_p_", "run/pods/"].map(|start| start.to_owned() + &text(uid));
             let left = all.iter().enumerate().filter(|(bit, _)| uid >> bit & 1 == 1);
             Vec::from_iter(left.map(|(_, path)| at(path)))
         };
         for dir in (1..16).flat_map(parts) {
             std::fs::create_dir_all(dir).unwrap();
         }
-        let Leftovers(mut found) = Leftovers::find(&dirs, (8..16).map(|uid| uid.to_string())).unwrap();
+        let Leftovers(mut found) = Leftovers::find(&dirs, (8..16).map(text)).unwrap();
         for uid in 1..16 {
-            let remains = found.remove(&uid.to_string()).unwrap();
+            let remains = found.remove(&text(uid)).unwrap();
             assert_eq!([&remains.data, remains.run.as_slice()].concat(), parts(uid));
         }
         assert!(found.is_empty(), "{found:?}");

@@ -269,6 +269,8 @@ impl Cluster {
             .env("SKIFF_DATA_DIR", self.data_dir())
             .env("SKIFF_RUN_DIR", self.run_dir())
             .env("HOME", self.home())
+            // The link `docker` passes commands on, and none may reach an engine of this machine.
+            .env("DOCKER_HOST", format!("unix://{}/none", self.home().display()))
             // TMPDIR is in the state directory, so that the leftover check finds temporary files.
             .env("TMPDIR", self.dir.path().join("state"))
             .env_remove("XDG_RUNTIME_DIR")

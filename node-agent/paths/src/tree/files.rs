@@ -64,6 +64,9 @@ const COPIED: [&str; 6] = [
 /// As in Docker, each start copies this file again.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
+/// The file to which `kind create` writes the version of Kubernetes.
+pub const KIND_VERSION: &str = "/kind/version";
+
 /// The file that is written last, so that it marks a complete tree.
 const HOST_NAME: &str = "/etc/hostname";
 
@@ -92,7 +95,7 @@ fn texts(name: &str, id: &str) -> [(&'static str, String); 7] {
 pub(crate) fn is_seeded(path: &Path) -> bool {
     let own = texts("", "").map(|(path, _)| path);
     let links = LINKS.map(|(path, _)| path);
-    let mut all = [&own[..], &links, &MERGED_DIRS, &COPIED, &[RESOLV_CONF, PROGRAM]]
+    let mut all = [&own[..], &links, &MERGED_DIRS, &COPIED, &[RESOLV_CONF, KIND_VERSION]]
         .concat()
         .into_iter();
     all.any(|seeded| path == Path::new(seeded)) || path.parent() == Some(TOOLS_DIR.as_ref())

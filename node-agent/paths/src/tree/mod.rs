@@ -19,7 +19,7 @@ use std::{
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use skiff_sys::path::{Kind, make_in_root};
 
-pub use self::mounts::PROGRAM;
+pub use self::{files::KIND_VERSION, mounts::PROGRAM};
 pub(crate) use self::{files::is_seeded, mounts::Binding};
 use crate::{Create, Error, HostPaths, KUBELET_PATHS, Placement, REDIRECTED, join};
 

@@ -24,7 +24,7 @@ use super::{Mount, OWN_USR, files::MERGED_DIRS};
 use crate::{Create, Error, HostPaths, KUBELET_PATHS, join};
 
 /// The path of skiff's binary in a node.
-pub const PROGRAM: &str = "/usr/local/lib/skiff/skiff";
+pub const PROGRAM: &str = "/kind/bin/skiff";
 
 /// The host's directories that give a node a shell and the usual tools.
 const PROGRAM_DIRS: [&str; 10] = [
@@ -136,8 +136,8 @@ impl HostPaths {
             }
         }
         self.bind(program, PROGRAM.as_ref(), Binding::ReadOnly)?;
-        // As a privileged container, a node of kind has the host's devices.
-        self.bind("/dev".as_ref(), "/dev".as_ref(), Binding::Writable)?;
+        // As a privileged container, a node of kind has the host's devices. They can still be written to.
+        self.bind("/dev".as_ref(), "/dev".as_ref(), Binding::ReadOnly)?;
         let plain = MountFlags::NOSUID | MountFlags::NODEV;
         self.mount_new("tmpfs", "/dev/shm", plain, c"mode=1777")?;
         self.mount_new(

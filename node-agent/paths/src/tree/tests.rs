@@ -54,7 +54,8 @@ fn a_new_tree_has_no_data_and_a_later_start_keeps_what_was_changed() {
     assert_eq!(paths.redirected_files(), None);
     let hosts = paths.locate("/etc/hosts".as_ref());
     fs::write(&hosts, "changed").unwrap();
-    paths.place("/tmp/data".as_ref(), Create::File, true).unwrap();
+    let data = paths.place("/tmp/data".as_ref(), Create::File, true).unwrap();
+    fs::write(data.path, "data").unwrap();
     paths
         .place("/tmp/no/parent".as_ref(), Create::File, true)
         .unwrap_err();

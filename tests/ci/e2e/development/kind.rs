@@ -17,7 +17,7 @@ skiff_tests::cases! {
 /// Runs a shell command in the home directory, with the links first in `PATH`. A Docker that is installed
 /// behind them finds no engine.
 pub(super) fn shell(host: &Host, line: &str) -> Result<Output> {
-    let script = format!("cd && export DOCKER_HOST=unix://$HOME/none PATH=$HOME/bin:$PATH && {line}");
+    let script = format!("cd && PATH=$HOME/bin:$PATH && {line}");
     run(&mut host.users_command("/bin/sh".as_ref(), ["-c", &script])?)
 }
 

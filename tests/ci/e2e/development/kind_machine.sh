@@ -58,7 +58,7 @@ is "$(on_node 'cat /proc/1/root/etc/hostname')" kind-control-plane
 on_node 'ls /host/var/log/pods' | grep default_admin_
 on_node 'echo kept >/host/tmp/file; echo out >/host/srv/shared/file; touch /plugins/file'
 is "$(cat shared/file)" out
-for path in /fixed /host/srv/fixed /host/usr/bin; do
+for path in /fixed /host/srv/fixed /host/usr/bin /dev; do
     on_node "touch $path/new" && exit 1
 done
 
@@ -69,6 +69,10 @@ start_admin
 is "$(on_node 'cat /private/note')" node
 
 skiff=$(readlink "$(command -v kind)")
+"$skiff" backup --name kind-kind backup.tar
+"$skiff" restore --name plain backup.tar 2>refusal && exit 1
+grep "backup of a kind cluster" refusal
+"$skiff" down --name plain --purge --yes
 "$skiff" down --name kind-kind
 "$skiff" up --name kind-kind
 kubectl delete pod admin

@@ -26,12 +26,13 @@ pub struct Pool {
     network: Option<Network>,
 }
 
-/// The network around the pool of a kind cluster. Its switch serves every address of it, so Services may ask
-/// for any, and other controllers may give them.
+/// The network around the pool of a kind cluster. Its switch serves every address of it, so other
+/// controllers may give them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
-    /// The whole network.
-    pub all: Ipv4Net,
+    /// The first and last addresses of the ranges beside the pool that a Service may ask for. No node,
+    /// container or other cluster has an address there.
+    pub spare: [(Ipv4Addr, Ipv4Addr); 3],
     /// The range of the nodes' real addresses.
     pub nodes: Ipv4Net,
 }
@@ -173,7 +174,8 @@ impl Pool {
         chosen: &BTreeMap<Key, Tenure>,
         now: Timestamp,
     ) -> Result<Tenure, Refusal> {
-        let written = services.iter().filter(|other| is_ours(other));
+        // In a kind cluster, the addresses of all controllers are in one network.
+        let written = services.iter().filter(|other| is_ours(other) || self.network.is_some());
         let written = Vec::from_iter(written.filter_map(|other| Tenure::of(other, now)));
         let mut taken: BTreeMap<Ipv4Addr, Vec<&Tenure>> = BTreeMap::new();
         for other in written.iter().chain(chosen.values()) {
@@ -203,7 +205,8 @@ impl Pool {
         }
         if let Some(text) = asked_for(service) {
             let wanted: Ipv4Addr = text.parse().map_err(|_| Refusal::NoAddress(text.to_owned()))?;
-            if !self.contains(wanted) && !self.network.is_some_and(|network| network.all.contains(&wanted)) {
+            let mut spare = self.network.iter().flat_map(|network| network.spare);
+            if !self.contains(wanted) && !spare.any(|(first, last)| (first..=last).contains(&wanted)) {
                 return Err(Refusal::NotInPool(wanted, self.clone()));
             }
             return take(wanted);
@@ -306,6 +309,21 @@ mod tests {
 
     fn ip(text: &str) -> Ipv4Addr {
         text.parse().unwrap()
+    }
+
+    #[test]
+    fn a_service_of_a_kind_cluster_gets_only_a_spare_address_that_no_controller_has_given() {
+        let network = Network {
+            spare: [(ip("127.243.255.0"), ip("127.243.255.254")); 3],
+            nodes: "10.243.0.0/24".parse().unwrap(),
+        };
+        let pool = Pool::within(network, ip("127.243.1.2")..=ip("127.243.1.99"));
+        let mut foreign = Service::clone(&service("foreign", "", "127.243.255.200"));
+        foreign.spec.as_mut().unwrap().load_balancer_class = Some("example.test/other".into());
+        let others = [Arc::new(foreign)];
+        for (asked, is_given) in [("127.243.255.201", true), ("127.243.255.200", false), ("127.243.2.2", false)] {
+            assert_eq!(pool.choose(&service("a", asked, ""), &others).is_ok(), is_given, "{asked}");
+        }
     }
 
     #[test]

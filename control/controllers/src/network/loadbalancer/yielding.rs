@@ -35,7 +35,7 @@ mod tests {
     #[test]
     fn any_change_of_the_address_by_another_controller_counts() {
         let network = Network {
-            all: "127.243.0.0/16".parse().unwrap(),
+            spare: [(Ipv4Addr::BROADCAST, Ipv4Addr::BROADCAST); 3],
             nodes: "10.243.0.0/24".parse().unwrap(),
         };
         let condition = |status: &str, reason: &str| {
