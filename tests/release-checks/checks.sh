@@ -129,6 +129,7 @@ check_volumes() { tests/release-checks/volumes/run --skiff "$SKIFF_BIN" --logs "
 # With the seed of docs/internals/comparison.md, so that the result depends on the commit alone.
 check_differential() {
     with_ci_build tests/compare/differential api --seed 2712
+    with_ci_build tests/compare/differential emulated --seed 2712
     with_ci_build tests/compare/differential controllers
     with_ci_build tests/compare/differential envtest
 }

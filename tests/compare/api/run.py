@@ -65,10 +65,10 @@ def main():
     parser.add_argument("--observed", type=int, default=600, help="requests of the second run, with webhooks and the audit log")
     parser.add_argument("--kinds", nargs="+", help="default: all")
     parser.add_argument("--record", type=pathlib.Path, help="where to write answers for control/api/tests/api/recorded.rs")
-    parser.add_argument("--same-version", action="store_true", help="skiff emulates the reference's version, so newer.yaml excuses nothing")
+    parser.add_argument("--same-version", action="store_true", help="skiff emulates the reference's version, so little of newer.yaml applies")
     options = parser.parse_args()
     if options.same_version:
-        NEWER["differences"].clear()
+        NEWER["differences"] = [entry for entry in NEWER["differences"] if entry.get("in_all_versions")]
     print(f"seed {options.seed}", flush=True)
     with tempfile.TemporaryDirectory() as scratch:
         sides = [Side(folder.name, str(folder / "kubeconfig"), "kubectl", scratch) for folder in options.folders]

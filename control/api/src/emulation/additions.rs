@@ -91,7 +91,6 @@ const V1_36: &[Addition] = &[
     Gate("resource.v1.Device", "bindingConditions bindingFailureConditions bindsToNode"),
     Gate("resource.v1.DeviceCapacity", "requestPolicy"),
     Gate("resource.v1.DeviceClassSpec", "extendedResourceName"),
-    Gate("resource.v1.DeviceConstraint", "distinctAttribute"),
     Gate("resource.v1.DeviceRequestAllocationResult", "bindingConditions bindingFailureConditions"),
     Gate("resource.v1.DeviceRequestAllocationResult", "consumedCapacity shareID"),
     Gate("resource.v1.DeviceSubRequest", "capacity"),

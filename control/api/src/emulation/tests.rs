@@ -16,7 +16,11 @@ fn collect(ty: Type, fields: &mut BTreeSet<(&'static str, &'static str)>) {
 }
 
 fn fields_in(types: &Subset) -> BTreeSet<(&'static str, &'static str)> {
-    let others = [("v1", "PodList"), ("authentication.k8s.io/v1", "TokenRequest")];
+    let others = [
+        ("v1", "DeleteOptions"),
+        ("v1", "PodList"),
+        ("authentication.k8s.io/v1", "TokenRequest"),
+    ];
     let others = others.map(|(version, kind)| skiff_schema::lookup(version, kind).unwrap());
     let kinds = skiff_resources::table().iter().filter_map(|row| row.schema.ty());
     let mut fields = BTreeSet::new();

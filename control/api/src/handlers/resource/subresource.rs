@@ -130,7 +130,6 @@ async fn evict(app: &App, call: Call, resource: &Resource) -> Result<Response<Bo
             "name in URL does not match name in Eviction object",
         ));
     }
-    app.registry.emulation().drop_disabled(resource, &mut object);
     let options = &object["deleteOptions"];
     if options[DeleteOptions::UNSAFE] == true {
         let error = FieldError {
