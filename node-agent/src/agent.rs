@@ -223,7 +223,12 @@ async fn init_failure(init: Option<crate::machine::Init>) -> anyhow::Error {
     let Some(init) = init else {
         return std::future::pending().await;
     };
-    let ended = async { skiff_tasks::watch_readable(init.pidfd)?.readable().await.map(drop) };
+    let ended = async {
+        skiff_tasks::watch_readable(init.pidfd)?
+            .readable()
+            .await
+            .map(drop)
+    };
     match ended.await {
         Ok(()) => anyhow::anyhow!("the node's first process exited"),
         Err(error) => anyhow::Error::new(error).context("watch the node's first process"),

@@ -24,7 +24,7 @@ use rustix::{
     process::{Pid, PidfdFlags, pidfd_open},
 };
 use skiff_host_paths::HostPaths;
-pub use skiff_host_paths::PROGRAM;
+pub use skiff_host_paths::{KIND_VERSION, PROGRAM};
 use skiff_support::{AtomicFile, absence::if_present, chain};
 use skiff_sys::process::{self, Forked, alive_since};
 

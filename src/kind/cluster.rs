@@ -103,7 +103,7 @@ impl Cluster {
 
     /// Gives each node the file from which kind's Go library reads the version of Kubernetes.
     pub fn write_version(&self, version: KubernetesVersion) -> Result<()> {
-        let path = Path::new(skiff_host_paths::KIND_VERSION);
+        let path = Path::new(skiff_node_agent::machine::KIND_VERSION);
         for node in Node::all(&self.paths) {
             let write = || {
                 let root = File::open(HostPaths::new(&node.paths.data.join("agent")).root())?;

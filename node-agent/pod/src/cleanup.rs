@@ -148,7 +148,8 @@ mod tests {
         let text = |uid: u8| uuid::Uuid::from_u128(uid.into()).to_string();
         // Each bit of a pod's UID stands for one thing that is left of it.
         let parts = |uid: u8| {
-            let all = ["data/pods/", "data/logs/n_p_", "run/pods/"].map(|start| start.to_owned() + &text(uid));
+            let all =
+                ["data/pods/", "data/logs/n_p_", "run/pods/"].map(|start| start.to_owned() + &text(uid));
             let left = all.iter().enumerate().filter(|(bit, _)| uid >> bit & 1 == 1);
             Vec::from_iter(left.map(|(_, path)| at(path)))
         };

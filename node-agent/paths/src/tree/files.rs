@@ -95,9 +95,15 @@ fn texts(name: &str, id: &str) -> [(&'static str, String); 7] {
 pub(crate) fn is_seeded(path: &Path) -> bool {
     let own = texts("", "").map(|(path, _)| path);
     let links = LINKS.map(|(path, _)| path);
-    let mut all = [&own[..], &links, &MERGED_DIRS, &COPIED, &[RESOLV_CONF, KIND_VERSION]]
-        .concat()
-        .into_iter();
+    let mut all = [
+        &own[..],
+        &links,
+        &MERGED_DIRS,
+        &COPIED,
+        &[RESOLV_CONF, KIND_VERSION],
+    ]
+    .concat()
+    .into_iter();
     all.any(|seeded| path == Path::new(seeded)) || path.parent() == Some(TOOLS_DIR.as_ref())
 }
 

@@ -428,7 +428,8 @@ fn add_pod_files(
         let dev = Path::new("/dev");
         Path::new(&bind.target) == dev
             && (bind.propagation == Propagation::Bidirectional
-                || context.config.paths.is_machine() || context.config.rootless && bind.source == dev)
+                || context.config.paths.is_machine()
+                || context.config.rootless && bind.source == dev)
     });
     // Message queues are visible through a mount of their IPC namespace, so bind the host's.
     let queues = context.config.paths.locate("/dev/mqueue".as_ref());

@@ -175,7 +175,9 @@ impl Pool {
         now: Timestamp,
     ) -> Result<Tenure, Refusal> {
         // In a kind cluster, the addresses of all controllers are in one network.
-        let written = services.iter().filter(|other| is_ours(other) || self.network.is_some());
+        let written = services
+            .iter()
+            .filter(|other| is_ours(other) || self.network.is_some());
         let written = Vec::from_iter(written.filter_map(|other| Tenure::of(other, now)));
         let mut taken: BTreeMap<Ipv4Addr, Vec<&Tenure>> = BTreeMap::new();
         for other in written.iter().chain(chosen.values()) {
@@ -321,8 +323,16 @@ mod tests {
         let mut foreign = Service::clone(&service("foreign", "", "127.243.255.200"));
         foreign.spec.as_mut().unwrap().load_balancer_class = Some("example.test/other".into());
         let others = [Arc::new(foreign)];
-        for (asked, is_given) in [("127.243.255.201", true), ("127.243.255.200", false), ("127.243.2.2", false)] {
-            assert_eq!(pool.choose(&service("a", asked, ""), &others).is_ok(), is_given, "{asked}");
+        for (asked, is_given) in [
+            ("127.243.255.201", true),
+            ("127.243.255.200", false),
+            ("127.243.2.2", false),
+        ] {
+            assert_eq!(
+                pool.choose(&service("a", asked, ""), &others).is_ok(),
+                is_given,
+                "{asked}"
+            );
         }
     }
 
