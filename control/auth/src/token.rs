@@ -142,8 +142,8 @@ pub struct Tokens {
 }
 
 impl Tokens {
-    /// Takes the cluster's private keys in PEM. The first key signs, unless the issuer has keys; tokens of all
-    /// of them verify.
+    /// Takes the cluster's private keys in PEM. The first key signs, unless the issuer has keys; tokens of
+    /// all of them verify.
     ///
     /// # Errors
     /// When a PEM is no signing key, there is none, or the issuer has no name.

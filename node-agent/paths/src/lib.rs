@@ -165,8 +165,8 @@ impl HostPaths {
         KUBELET_PATHS.iter().find_map(split)
     }
 
-    /// Creates the kubelet's paths that a pod's mount of `path` shows. Returns one at which the host has files
-    /// of its own, if any.
+    /// Creates the kubelet's paths that a pod's mount of `path` shows. Returns one at which the host has
+    /// files of its own, if any.
     fn create_kubelet_paths(&self, path: &Path) -> Result<Option<&'static str>, Error> {
         let shown = self.create_kubelet_dirs(path)?;
         if shown.contains(&KUBELET) {

@@ -85,7 +85,7 @@ impl Leftovers {
             }
         }
         let mut logs = entries(&dirs.data.join("logs"));
-        // Pods that mount /var/log/pods, and the user of a kind node, may have directories of their own there.
+        // Pods that mount /var/log/pods, and a kind node's user, may have directories of their own there.
         logs.retain(|dir| {
             let name = dir.file_name().unwrap_or_default().to_string_lossy();
             matches!(Vec::from_iter(name.split('_'))[..], [_, _, uid] if uuid::Uuid::try_parse(uid).is_ok())

@@ -1,4 +1,4 @@
-//! Parses containerd's `hosts.toml`. Source: containerd, "Registry Configuration" (`docs/hosts.md`).
+//! Parses containerd's `hosts.toml`. Source: containerd, "Registry Configuration".
 //!
 //! Unknown keys are ignored, as in containerd. No error quotes a value that may be secret.
 
