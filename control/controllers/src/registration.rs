@@ -120,7 +120,7 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("scheduler", "kube-scheduler", scheduler::Scheduler::new);
     list.add("foreign-pods", "kube-scheduler", scheduler::foreign::Controller::new);
     if let Some(servers) = &config.system_pods {
-        list.add("system-pods", "system-pod-controller", |client| systempod::Controller::new(client, servers.clone()));
+        list.add("system-pods", "system-pod-controller", |client| systempod::Controller::new(client, servers.clone(), config.load_balancer_pool.as_ref()));
     }
     if config.scope == Scope::Simulation {
         list.add("simulated-node", "simulated-node", simulated_node::Controller::new);

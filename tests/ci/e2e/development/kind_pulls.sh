@@ -1,3 +1,4 @@
+#!/bin/bash
 # Needs a registry with the image hello:v1 at 127.0.0.1:5000.
 set -euxo pipefail
 

@@ -6,11 +6,12 @@ mod plan;
 
 use std::{fmt, sync::Arc, time::Duration};
 
+use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::{Endpoints, Node, Pod};
 use skiff_protocol::names::{node::SERVER, system_pod::Part};
 
 use crate::{
-    DeleteOptions,
+    DeleteOptions, Pool,
     machinery::{
         self, Caches, Client, Key, Object, Outcome, Queue, Worker, client::conversion, listen, pods,
     },
@@ -34,6 +35,8 @@ pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
     servers: Liveness,
+    /// The range of the nodes' real addresses, if the Nodes publish others.
+    real_range: Option<Ipv4Net>,
 }
 
 impl machinery::Controller for Controller {
@@ -46,7 +49,7 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    pub fn new(client: Client, servers: Liveness) -> Self {
+    pub fn new(client: Client, servers: Liveness, pool: Option<&Pool>) -> Self {
         let queue = Arc::default();
         listen::related::<Pod>(&client.caches, &queue, |_, old, new| {
             let system = old.into_iter().chain(new).filter(|pod| part_of(pod).is_some());
@@ -67,6 +70,7 @@ impl Controller {
             client,
             queue,
             servers,
+            real_range: pool.and_then(Pool::network).map(|network| network.nodes),
         }
     }
 
@@ -89,7 +93,7 @@ impl Controller {
             return Ok(None);
         }
         let is_server_down = part.is_of_server() && !server_of(&node).is_some_and(&*self.servers.0);
-        let new = plan::with_status(&pod, &node, is_server_down, &self.client.time());
+        let new = plan::with_status(&pod, &node, self.real_range, is_server_down, &self.client.time());
         self.client.patch_if_exists(&*pod, &new, "status").await?;
         Ok(is_server_down.then_some(RECHECK))
     }

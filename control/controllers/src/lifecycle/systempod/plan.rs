@@ -1,5 +1,8 @@
 //! Builds a mirror pod, and the status of a system pod.
 
+use std::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
 use k8s_openapi::{
     api::core::v1::{
         Container, ContainerState, ContainerStateRunning, ContainerStatus, HostIP, Node, Pod, PodIP,
@@ -44,7 +47,13 @@ pub(super) fn mirror(part: Part, node: &Node) -> Value {
 
 /// Returns the pod with its next status. A Node is ready only while its agent's network, proxy and DNS are
 /// up, so its condition is that of these parts.
-pub(super) fn with_status(pod: &Pod, node: &Node, is_server_down: bool, now: &Time) -> Pod {
+pub(super) fn with_status(
+    pod: &Pod,
+    node: &Node,
+    real_range: Option<Ipv4Net>,
+    is_server_down: bool,
+    now: &Time,
+) -> Pod {
     let mut new = pod.clone();
     if pods::is_terminal(pod) {
         return new;
@@ -80,7 +89,7 @@ pub(super) fn with_status(pod: &Pod, node: &Node, is_server_down: bool, now: &Ti
         .iter()
         .flat_map(|status| status.addresses.iter().flatten());
     let internal = addresses.filter(|address| address.type_ == "InternalIP");
-    let ips = Vec::from_iter(internal.map(|address| address.address.clone()));
+    let ips = Vec::from_iter(internal.map(|address| real_address(&address.address, real_range)));
     if let Some(first) = ips.first() {
         status.host_ip = Some(first.clone());
         status.pod_ip = Some(first.clone());
@@ -96,6 +105,15 @@ pub(super) fn with_status(pod: &Pod, node: &Node, is_server_down: bool, now: &Ti
     new
 }
 
+/// Returns the address that a node's `hostNetwork` pods have. The published one is on loopback, so no
+/// EndpointSlice could name it.
+fn real_address(published: &str, real_range: Option<Ipv4Net>) -> String {
+    match (published.parse::<Ipv4Addr>(), real_range) {
+        (Ok(address), Some(range)) => (range.network() | (address & range.hostmask())).to_string(),
+        _ => published.to_owned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -103,11 +121,13 @@ mod tests {
     #[test]
     fn a_pod_is_ready_only_while_its_node_and_its_server_are() {
         let node = |ready: &str| -> Node {
-            let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
+            let status = json!({"conditions": [{"type": "Ready", "status": ready}],
+                "addresses": [{"type": "InternalIP", "address": "127.243.7.102"}]});
             serde_json::from_value(json!({"metadata": {"name": "n"}, "status": status})).unwrap()
         };
         let mut pod: Pod = serde_json::from_value(mirror(Part::Etcd, &node("True"))).unwrap();
         assert_eq!(super::super::part_of(&pod), Some(Part::Etcd));
+        let range = "10.243.0.0/24".parse().ok();
         for (ready, is_server_down, is_ready) in [
             ("False", false, false),
             ("True", false, true),
@@ -115,10 +135,11 @@ mod tests {
             ("True", false, true),
             ("Unknown", false, false),
         ] {
-            let step = |pod: &Pod, now| with_status(pod, &node(ready), is_server_down, &Time(now));
+            let step = |pod: &Pod, now| with_status(pod, &node(ready), range, is_server_down, &Time(now));
             pod = step(&pod, jiff::Timestamp::UNIX_EPOCH);
             assert_eq!(pods::is_ready(&pod), is_ready);
             assert_eq!(step(&pod, jiff::Timestamp::MAX), pod);
         }
+        assert_eq!(pod.status.unwrap().pod_ip.unwrap(), "10.243.0.102");
     }
 }

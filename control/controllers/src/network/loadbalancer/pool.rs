@@ -138,7 +138,7 @@ impl Pool {
         self.network.is_none()
     }
 
-    pub(super) fn network(&self) -> Option<&Network> {
+    pub(crate) fn network(&self) -> Option<&Network> {
         self.network.as_ref()
     }
 
