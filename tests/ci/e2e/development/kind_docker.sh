@@ -62,7 +62,6 @@ is "$(cat copy secret | xargs)" "node machine"
 docker exec $node sh -c 'ctr -n k8s.io images import --all-platforms - </home-link/secret'
 docker exec $node ctr --namespace=k8s.io images tag --force 127.0.0.1:5000/hello:v1 kind.local/hello:v2
 docker exec $node crictl images | grep 'kind.local/hello  *v2'
-kubectl run web --image kind.local/hello:v2 --image-pull-policy Never
 kind load docker-image app
 docker exec $node crictl inspecti app | grep app:latest
 
@@ -73,6 +72,8 @@ echo '[host."http://registry:5000"]' | docker exec -i $node cp /dev/stdin /etc/c
 docker exec $node systemctl restart containerd
 docker exec $node crictl pull "mirrored.test/${2#*/}"
 docker exec $node crictl rmi "mirrored.test/${2#*/}"
+# The pod starts only now, because an image whose layers it uses cannot be removed.
+kubectl run web --image kind.local/hello:v2 --image-pull-policy Never
 docker network disconnect kind registry
 is "$(docker network inspect kind -f '{{range .Containers}}{{.Name}}{{end}}')" $node
 
