@@ -1,6 +1,6 @@
 //! `skiff restore`: fills a data directory from the file of `skiff backup`.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use skiff_control::{
     members::identity::Identity,
     pki::{self, Pki},
@@ -14,7 +14,7 @@ use crate::{
     backup::{SNAPSHOT, coverage::Coverage, encryption, rotation, unpack},
     join::NodeCredentials,
     output::{self, say},
-    paths::{Paths, exists},
+    paths::{IN_DATA, Paths, exists, list, remove},
     server_state,
     settings::{self, Layer, Record},
     topology::{self, Layout, Node},
@@ -33,6 +33,7 @@ pub fn run(paths: &Paths, args: &RestoreArgs) -> Result<()> {
     };
     let input = open()?;
     let store = paths.data.join("store");
+    let is_new = list(&paths.data)?.is_empty();
     paths.create()?;
     let _lock = server_state::lock(paths)?;
     server_state::check_reset_finished(paths, remedy::program())?;
@@ -52,13 +53,19 @@ pub fn run(paths: &Paths, args: &RestoreArgs) -> Result<()> {
         Ok(manifest)
     });
     let mut manifest = verified.with_context(|| format!("{:?} is corrupt, or is not a backup", args.file))?;
-    ensure!(
-        !manifest.is_kind || topology::is_of_kind(paths)?,
-        "this is a backup of a kind cluster, whose hostPath volumes would get this machine's files here: run `kind create \
-         cluster` with the same configuration, then {} and {} for that cluster, and restore into it",
-        remedy!("down"),
-        remedy!("server reset")
-    );
+    if manifest.is_kind && !topology::is_of_kind(paths)? {
+        if is_new {
+            // `kind create` takes no directory that another command has begun to use.
+            drop(scratch);
+            remove(&paths.data, IN_DATA)?;
+        }
+        bail!(
+            "this is a backup of a kind cluster, whose hostPath volumes would get this machine's files here: run `kind create \
+             cluster` with the same configuration, then {} and {} for that cluster, and restore into it",
+            remedy!("down"),
+            remedy!("server reset")
+        );
+    }
     if args.objects_only {
         manifest.volumes.clear();
     }

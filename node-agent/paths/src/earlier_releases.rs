@@ -29,6 +29,9 @@ const FORMAT: Format = Format {
 /// The trees in which the node has its own system. The host's files there are not a cluster's data.
 const SYSTEM_DIRS: [&str; 3] = ["/etc", "/run", "/usr"];
 
+/// The directories of a node that has run pods. `skiff down` of 0.5.0 removed the second.
+const TRACES_OF_PODS: [&str; 2] = ["mount-points", "pods"];
+
 /// Serializes changes to the record.
 static UPDATE: Mutex<()> = Mutex::new(());
 
@@ -42,11 +45,11 @@ struct Record {
 impl HostPaths {
     /// Starts the record if the node has run pods without a tree.
     pub(crate) fn note_earlier_release(&self) -> Result<(), Error> {
-        let pods = self.data.join("pods");
-        if self.has_tree()?
-            || self.record()?.is_some()
-            || !pods.try_exists().map_err(Error::io("inspect", &pods))?
-        {
+        let mut has_run_pods = false;
+        for dir in TRACES_OF_PODS.map(|name| self.data.join(name)) {
+            has_run_pods |= dir.try_exists().map_err(Error::io("inspect", &dir))?;
+        }
+        if !has_run_pods || self.has_tree()? || self.record()?.is_some() {
             return Ok(());
         }
         // The links of a mirror led to the host's files.

@@ -72,12 +72,24 @@ skiff=$(readlink "$(command -v kind)")
 "$skiff" backup --name kind-kind backup.tar
 "$skiff" restore --name plain backup.tar 2>refusal && exit 1
 grep "backup of a kind cluster" refusal
-"$skiff" down --name plain --purge --yes
+"$skiff" clusters | grep plain && exit 1
 "$skiff" down --name kind-kind
 "$skiff" up --name kind-kind
 kubectl delete pod admin
 start_admin
 is "$(on_node 'cat /host/tmp/file')" kept
+
+# A node of 0.5.0 has no tree and, once stopped, no directory of pods. Its pods keep the machine's paths.
+"$skiff" down --name kind-kind
+agent=$SKIFF_DATA_DIR/clusters/kind-kind/agent
+mv "$agent/host" "$agent/pods" "$(mktemp -d -p "$agent")"
+"$skiff" up --name kind-kind
+deadline=$((SECONDS + 60))
+until on_node true; do
+    ((SECONDS < deadline))
+    sleep 0.2
+done
+is "$(on_node 'cat /private/note')" private
 
 kind delete cluster
 is "$(cat private/note shared/file | xargs)" "private out"
