@@ -62,6 +62,19 @@ is "$(cat copy secret | xargs)" "node machine"
 docker exec $node sh -c 'ctr -n k8s.io images import --all-platforms - </home-link/secret'
 docker exec $node ctr --namespace=k8s.io images tag --force 127.0.0.1:5000/hello:v1 kind.local/hello:v2
 docker exec $node crictl images | grep 'kind.local/hello  *v2'
+kubectl run web --image kind.local/hello:v2 --image-pull-policy Never
+
+# An image stays while any process of the machine has mounted one of its layers, so this one has a layer of its own.
+mkdir own
+echo "$PWD" >own/file
+tar -cf own/layer.tar -C own file
+printf '{"os": "linux", "rootfs": {"type": "layers", "diff_ids": ["sha256:%s"]}}' \
+    "$(sha256sum <own/layer.tar | cut -c -64)" >own/config.json
+echo '[{"Config": "config.json", "RepoTags": ["own.test/unused:v1"], "Layers": ["layer.tar"]}]' >own/manifest.json
+tar -c -C own manifest.json config.json layer.tar | docker exec -i $node ctr images import -
+docker exec $node crictl rmi own.test/unused:v1
+exits 1 docker exec $node crictl inspecti own.test/unused:v1
+
 kind load docker-image app
 docker exec $node crictl inspecti app | grep app:latest
 
@@ -71,9 +84,6 @@ docker exec $node mkdir -p /etc/containerd/certs.d/mirrored.test
 echo '[host."http://registry:5000"]' | docker exec -i $node cp /dev/stdin /etc/containerd/certs.d/mirrored.test/hosts.toml
 docker exec $node systemctl restart containerd
 docker exec $node crictl pull "mirrored.test/${2#*/}"
-docker exec $node crictl rmi "mirrored.test/${2#*/}"
-# The pod starts only now, because an image whose layers it uses cannot be removed.
-kubectl run web --image kind.local/hello:v2 --image-pull-policy Never
 docker network disconnect kind registry
 is "$(docker network inspect kind -f '{{range .Containers}}{{.Name}}{{end}}')" $node
 
