@@ -62,6 +62,25 @@ for path in /fixed /host/srv/fixed /host/usr/bin /dev; do
     on_node "touch $path/new" && exit 1
 done
 
+# The node does not create a missing subPath in a read-only mount either.
+kubectl apply -f - <<MANIFEST
+apiVersion: v1
+kind: Pod
+metadata: {name: missing}
+spec:
+  containers:
+  - name: main
+    image: 127.0.0.1:5000/hello:v1
+    imagePullPolicy: Never
+    volumeMounts: [{name: root, mountPath: /new, subPath: srv/fixed/new}]
+  volumes: [{name: root, hostPath: {path: /}}]
+MANIFEST
+waiting='.status.containerStatuses[0].state.waiting'
+kubectl wait pod/missing --for "jsonpath={$waiting.message}" --timeout 60s
+kubectl get pod missing -o "jsonpath={$waiting.message}" | grep -i "read-only"
+kubectl delete pod missing
+is "$(ls fixed)" ""
+
 # An absolute symlink of the node leads to the node's files.
 on_node "mv /host$PWD/private /host/srv/moved; echo node >/host/srv/moved/note; ln -s /srv/moved /host$PWD/private"
 kubectl delete pod admin
