@@ -46,8 +46,8 @@ prepare_machine() {
 }
 
 # with_ci_build [ENV ARGUMENT...] COMMAND...: runs a command whose calls of Cargo reuse the build of .ci/run.
-# The variables are LINTING of tests/ci/runner/cargo.py.
-with_ci_build() { RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings env "$@"; }
+# The variable is LINTING of tests/ci/runner/cargo.py.
+with_ci_build() { RUSTC_WORKSPACE_WRAPPER=$(pwd -P)/.ci/rustc env "$@"; }
 
 ## Builds
 

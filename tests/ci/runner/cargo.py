@@ -11,8 +11,8 @@ BUILD = ["cargo", "build", "--locked", "--workspace"]
 # These are the targets of `./build --quick`, and those of `./test`.
 QUICK_TARGETS = ["--bin", "skiff"]
 TEST_TARGETS = ["--bins", "--tests"]
-# Clippy is the compiler of our own crates, so linting needs no second pass over every dependency.
-LINTING = {"RUSTC_WORKSPACE_WRAPPER": "clippy-driver", "CLIPPY_ARGS": "-Dwarnings"}
+# This script compiles our own crates with Clippy.
+LINTING = {"RUSTC_WORKSPACE_WRAPPER": str(Path(__file__).resolve().parents[3] / ".ci/rustc")}
 # A code block in a doc comment, with the words after its opening fence.
 DOC_BLOCK = re.compile(r"^\s*//[/!]\s*```([^\n]*)\n.*?^\s*//[/!]\s*```", re.MULTILINE | re.DOTALL)
 RUST_BLOCK_WORDS = {"rust", "no_run", "should_panic", "compile_fail"}
