@@ -231,6 +231,17 @@ use_debian_kubectl() {
     export PATH=$PATH:$dir
 }
 
+# bypass_kubectl_dispatcher: if kubectl is the Google Cloud SDK's dispatcher, puts its plain kubectl of the same version first
+# in PATH. The dispatcher asks the server for its version at each call, which adds a fifth to the call's CPU time.
+bypass_kubectl_dispatcher() {
+    local dir minor program
+    minor=$(kubectl version --client --output=json | sed -n 's/.*"gitVersion": *"v1\.\([0-9]*\).*-dispatcher".*/\1/p')
+    program=$(realpath "$(type -P kubectl)").1.$minor
+    [ -x "$program" ] || return 0
+    dir=$(unpacked_dir)/plain-kubectl
+    mkdir -p "$dir" && ln -sf "$program" "$dir/kubectl" && export PATH=$dir:$PATH
+}
+
 # The Debian packages of tests/oci/engines, tests/oci/crun-suite and .ci/lint.
 engine_packages=(podman buildah containerd busybox-static umoci uidmap)
 crun_suite_packages=(crun gcc libc6-dev libseccomp-dev dpkg-dev python3)
@@ -266,7 +277,7 @@ need_test_packages() {
         echo "skiff cannot be built without ${build[*]}." >&2
         exit 1
     fi
-    provide_kubectl || without_test_package kubectl
+    if provide_kubectl; then bypass_kubectl_dispatcher; else without_test_package kubectl; fi
     # Debian has no Helm.
     conda_program helm kubernetes-helm || without_test_package "Helm, which is fetched with micromamba if that is installed"
     export PATH

@@ -80,7 +80,7 @@ pub fn deadline() -> Duration {
 /// with [`Namespace::wait`].
 ///
 /// Many polls start a process, which takes CPU time from the cluster under test. The pause is therefore a
-/// quarter of the time waited so far, and at least as long as the last poll took, up to half a second.
+/// quarter of the time waited so far, and at least as long as the last poll took, up to a second.
 ///
 /// # Errors
 /// The last error, if there was no success within the [`deadline`].
@@ -99,7 +99,7 @@ pub fn eventually_after<T>(
     mut ask: impl FnMut() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
-    const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+    const LONGEST_PAUSE: Duration = Duration::from_secs(1);
     let begun = Instant::now();
     loop {
         let asked = Instant::now();
