@@ -52,6 +52,7 @@ pub fn run_if_named() -> Option<ExitCode> {
         "docker" => docker::run(Engine::Docker, &words),
         "podman" => docker::run(Engine::Podman, &words),
         docker::TERMINAL_HELPER => docker::take_terminal(&words),
+        docker::WATCHER => docker::watch(&words),
         name if machine::TOOLS.contains(&name) => tools::run(name, &words).map(|()| 0),
         _ if is_kind(&program) => return Some(run_kind()),
         _ => return None,

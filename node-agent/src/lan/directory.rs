@@ -18,6 +18,9 @@ const DOMAIN: &str = "kind";
 /// A container of the real Docker or podman.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Container {
+    /// The program of its engine.
+    #[serde(default)]
+    pub engine: String,
     /// Its name, and then its aliases.
     pub names: Vec<String>,
     /// Its address in a network of its engine, for the ports that it does not publish.

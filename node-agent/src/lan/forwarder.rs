@@ -91,6 +91,7 @@ mod tests {
     #[test]
     fn a_connection_leads_to_the_owner_of_its_address_and_never_to_localhost() {
         let registry = Container {
+            engine: "docker".into(),
             names: vec!["registry".into()],
             address: None,
             ports: [(5000, at("127.0.0.1:5001"))].into(),

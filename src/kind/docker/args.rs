@@ -167,6 +167,22 @@ pub fn networks_of_new_container(words: &[OsString]) -> Vec<String> {
     networks
 }
 
+/// Whether a command line may start a container.
+pub fn may_start_containers(words: &[OsString]) -> bool {
+    let verb = words.iter().find(|word| *word != "container");
+    verb.is_some_and(|verb| {
+        ["run", "start", "restart", "compose"]
+            .iter()
+            .any(|known| verb == known)
+    })
+}
+
+/// Whether a `run` may have the flag `--detach`. The container's own arguments may be mistaken for it.
+pub fn may_detach(words: &[OsString]) -> bool {
+    let mut flags = words.iter().filter_map(|word| word.to_str()?.strip_prefix('-'));
+    flags.any(|flag| flag.starts_with("-detach") || !flag.starts_with('-') && flag.contains('d'))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,7 +9,7 @@ use crate::output::{error_chain, say};
 
 /// Describes the named objects. `kind` is `container` or `network`, if the command asks for only one.
 pub fn run(link: &Link<'_>, args: &InspectArgs, kind: Option<&str>) -> Result<i32> {
-    let own = args.names.iter().map(|name| describe(link, name, kind));
+    let own = args.names.iter().map(|name| describe(link, name, kind, args));
     let own = own.collect::<Result<Vec<_>>>()?;
     if own.iter().all(Option::is_none) {
         return link.pass_on();
@@ -46,13 +46,20 @@ pub fn run(link: &Link<'_>, args: &InspectArgs, kind: Option<&str>) -> Result<i3
 }
 
 /// Returns the description of an object about which skiff knows more than the real program.
-fn describe(link: &Link<'_>, name: &str, kind: Option<&str>) -> Result<Option<Value>> {
-    if kind != Some("container") && network::is_named(name) {
+fn describe(link: &Link<'_>, name: &str, kind: Option<&str>, args: &InspectArgs) -> Result<Option<Value>> {
+    if kind != Some("container") && link.is_kind(name) {
         return network::describe(link);
     }
     match link.node(name) {
         _ if kind == Some("network") => Ok(None),
         Some(node) => Ok(Some(node.describe())),
-        None => network::describe_container(link, name),
+        None if may_show_networks(args) => network::describe_container(link, name),
+        // The real program formats Go's types more exactly.
+        None => Ok(None),
     }
+}
+
+fn may_show_networks(args: &InspectArgs) -> bool {
+    let format = args.format.as_deref().unwrap_or_default();
+    format.is_empty() || format.contains("Networks") || format.contains("json")
 }

@@ -151,7 +151,7 @@ pub fn adopt(real: &RealEngine, base: &Paths) -> Result<()> {
                 container.names.splice(..0, known.names.clone());
             }
             if known.as_ref() != Some(&container) {
-                network::record(real, base, container)?;
+                stored::connect(base, container)?;
             }
             present.insert(own);
         }

@@ -30,7 +30,7 @@ pub fn containers(link: &Link<'_>, args: &ListArgs) -> Result<i32> {
                 "name" => is_match(value, &node.name) || is_match(value, &format!("/{}", node.name)),
                 "id" => node.id.starts_with(value),
                 "status" => value == node.status(),
-                "network" => network::is_named(value),
+                "network" => link.is_kind(value),
                 "ancestor" => value == IMAGE,
                 _ => false,
             })
@@ -39,7 +39,7 @@ pub fn containers(link: &Link<'_>, args: &ListArgs) -> Result<i32> {
     let header = json!({
         "ID": "CONTAINER ID", "Image": "IMAGE", "Command": "COMMAND", "CreatedAt": "CREATED AT",
         "RunningFor": "CREATED", "State": "STATE", "Status": "STATUS", "Ports": "PORTS", "Names": "NAMES",
-        "Labels": "LABELS", "Networks": "NETWORKS",
+        "Labels": "LABELS", "Networks": "NETWORKS", "Mounts": "MOUNTS", "Size": "SIZE",
     });
     print(link, args, CONTAINER_TABLE, &header, &rows)
 }
@@ -123,6 +123,8 @@ fn row(node: &Node, args: &ListArgs) -> Row {
         "Names": node.name,
         "Labels": pairs.join(","),
         "Networks": network::NAME,
+        "Mounts": "",
+        "Size": "",
     });
     Row { fields, labels }
 }

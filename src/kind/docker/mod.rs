@@ -6,6 +6,7 @@ mod args;
 mod copy;
 mod engine;
 mod exec;
+mod follow;
 mod inspect;
 mod joined;
 mod list;
@@ -18,12 +19,15 @@ use std::{ffi::OsString, sync::mpsc, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-pub use self::exec::{TERMINAL_HELPER, take_terminal};
 use self::{
     args::{Command, Network},
     engine::RealEngine,
     joined::Joined,
-    node::Node,
+    node::{Node, SHORT_ID_LENGTH},
+};
+pub use self::{
+    exec::{TERMINAL_HELPER, take_terminal},
+    follow::{WATCHER, watch},
 };
 use super::cluster::{self, Cluster};
 use crate::{
@@ -61,7 +65,7 @@ pub fn run(engine: Engine, words: &[OsString]) -> Result<i32> {
     }
     let command = Command::of(words);
     let networks = args::networks_of_new_container(words);
-    if command.is_none() && networks.is_empty() {
+    if command.is_none() && networks.is_empty() && !args::may_start_containers(words) {
         return real.pass_on(words);
     }
     let link = match Link::load(real, words) {
@@ -75,7 +79,7 @@ pub fn run(engine: Engine, words: &[OsString]) -> Result<i32> {
     };
     match command {
         Some(command) => link.answer(&command),
-        None => network::run_container(&link, &networks),
+        None => follow::start_containers(&link, &networks),
     }
 }
 
@@ -169,9 +173,9 @@ impl<'a> Link<'a> {
                 alias,
                 ..
             }) => match self.node(container) {
-                _ if network::is_named(name) => network::connect(self, container, alias),
+                _ if self.is_kind(name) => network::connect(self, container, alias),
                 Some(node) => joined::connect(self, name, node),
-                None if self.is_joined(name) => network::run_and_adopt(self),
+                None if self.is_joined(name) => follow::run_and_adopt(self),
                 None => self.pass_on(),
             },
             Command::Network(Network::Disconnect {
@@ -179,9 +183,9 @@ impl<'a> Link<'a> {
                 container,
                 ..
             }) => match self.node(container) {
-                _ if network::is_named(name) => network::disconnect(self, container),
+                _ if self.is_kind(name) => network::disconnect(self, container),
                 Some(node) => joined::disconnect(self, name, node),
-                None if self.is_joined(name) => network::run_and_adopt(self),
+                None if self.is_joined(name) => follow::run_and_adopt(self),
                 None => self.pass_on(),
             },
         }
@@ -190,6 +194,12 @@ impl<'a> Link<'a> {
     /// Finds a node. It hides a real container of the same name, which still answers to its ID.
     fn node(&self, name: &str) -> Option<&Node> {
         self.nodes.iter().find(|node| node.is_named(name))
+    }
+
+    /// Whether this is the name or an ID of the network `kind`. The engine has an ID of its own for it.
+    fn is_kind(&self, name: &str) -> bool {
+        let is_id = name.len() >= SHORT_ID_LENGTH && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+        network::is_named(name) || is_id && network::real_id(self.real).is_some_and(|id| id.starts_with(name))
     }
 
     /// Whether a node is in this network of the real engine.
@@ -205,7 +215,7 @@ impl<'a> Link<'a> {
     /// Docker, a failure does not stop the others.
     fn for_each(&self, names: &[String], act: impl Fn(&Node) -> Result<()>) -> Result<i32> {
         let (own, others): (Vec<_>, Vec<_>) = names.iter().partition(|name| self.node(name).is_some());
-        if own.is_empty() {
+        if self.nodes.is_empty() {
             return self.pass_on();
         }
         let mut code = 0;
@@ -223,7 +233,9 @@ impl<'a> Link<'a> {
         }
         let is_other = |word: &&OsString| !own.iter().any(|name| **word == ***name);
         let words = Vec::from_iter(self.words.iter().filter(is_other));
-        Ok(self.real.run(&words)?.max(code))
+        let real_code = self.real.run(&words)?;
+        follow::adopt_after(self, real_code);
+        Ok(real_code.max(code))
     }
 }
 

@@ -21,8 +21,7 @@ use super::{
 };
 use crate::{
     args::Engine,
-    kind::warn,
-    output::error_chain,
+    host,
     paths::Paths,
     topology::network::{self as stored, Container, GATEWAY, SUBNET},
 };
@@ -37,6 +36,13 @@ pub fn id() -> String {
 
 pub fn is_named(name: &str) -> bool {
     name == NAME || name.len() >= SHORT_ID_LENGTH && id().starts_with(name)
+}
+
+/// Returns the ID of the engine's network `kind`, which `docker network ls` shows.
+pub fn real_id(real: &RealEngine) -> Option<String> {
+    let object = real.inspect(Some("network"), NAME).ok()?;
+    // podman spells the field in lower case.
+    object["Id"].as_str().or(object["id"].as_str()).map(str::to_owned)
 }
 
 /// Returns a container's entry for this network in `NetworkSettings.Networks`.
@@ -74,17 +80,17 @@ pub fn describe(link: &Link<'_>) -> Result<Option<Value>> {
     for node in link.nodes.iter().filter(|node| node.is_running) {
         members.insert(node.id.clone(), member(&node.name, node.address));
     }
-    for name in stored::containers(&link.base)?
-        .values()
-        .filter_map(|known| known.names.first())
-    {
-        if let Some((address, object)) = refresh(link, name)? {
+    for (address, known) in stored::containers(&link.base)? {
+        if let Some(name) = known.names.first()
+            && find(&link.base, name)?.is_some()
+            && let Some(object) = refresh(real, &link.base, &known)?
+        {
             members.insert(text(&object["Id"]).to_owned(), member(name, address));
         }
     }
     let mut network = json!({
         "Name": NAME,
-        "Id": id(),
+        "Id": real_id(real).unwrap_or_else(id),
         "Scope": "local",
         "Driver": "bridge",
         "EnableIPv4": true,
@@ -103,11 +109,19 @@ pub fn describe(link: &Link<'_>) -> Result<Option<Value>> {
 }
 
 /// Returns the real program's description of a connected container, with its address in skiff's network.
+/// `None` if the engine's network is on this machine, because its own address then serves everyone.
 pub fn describe_container(link: &Link<'_>, name: &str) -> Result<Option<Value>> {
-    let Some((address, mut object)) = refresh(link, name)? else {
+    let Some((address, known)) = find(&link.base, name)? else {
         return Ok(None);
     };
-    let names = read_container(&object, &[])?.names;
+    let Some(mut object) = refresh(link.real, &link.base, &known)? else {
+        return Ok(None);
+    };
+    let gateway = text(&object["NetworkSettings"]["Networks"][NAME]["Gateway"]).parse();
+    if gateway.is_ok_and(|gateway| host::require_bindable(gateway).is_ok()) {
+        return Ok(None);
+    }
+    let names = read_container(link.real, &object, &[])?.names;
     if let Some(settings) = object["NetworkSettings"].as_object_mut() {
         let networks = settings.entry("Networks").or_insert(Value::Null);
         networks[NAME] = endpoint(address, &names);
@@ -115,26 +129,48 @@ pub fn describe_container(link: &Link<'_>, name: &str) -> Result<Option<Value>> 
     Ok(Some(object))
 }
 
-/// Brings the record of a connected container up to date, and returns its address and its description.
-/// `None` if it is not connected, or if the engine does not have it any more.
-fn refresh(link: &Link<'_>, name: &str) -> Result<Option<(Ipv4Addr, Value)>> {
-    let Some((address, known)) = find(&link.base, name)? else {
+/// Brings a container's record up to date, and returns its description. `None` if the engine does not have it
+/// under that name any more.
+fn refresh(real: &RealEngine, base: &Paths, known: &Container) -> Result<Option<Value>> {
+    let [name, _, aliases @ ..] = &known.names[..] else {
         return Ok(None);
     };
     // The record stays, because the engine may only be stopped.
-    let Ok(object) = link.real.inspect(None, &known.names[0]) else {
+    let Ok(object) = real.inspect(None, name) else {
         return Ok(None);
     };
-    let current = read_container(&object, known.names.get(2..).unwrap_or_default())?;
+    let current = read_container(real, &object, aliases)?;
     if current.names != known.names {
         // This is a new container with the name of a removed one.
-        stored::disconnect(&link.base, &known.names[0])?;
+        stored::disconnect(base, name)?;
         return Ok(None);
     }
-    if current != known {
-        stored::connect(&link.base, current)?;
+    if current != *known {
+        stored::connect(base, current)?;
     }
-    Ok(Some((address, object)))
+    Ok(Some(object))
+}
+
+/// Brings all records of an engine up to date, and forgets the containers that it has removed or renamed.
+fn refresh_all(real: &RealEngine, base: &Paths) -> Result<()> {
+    // The records are read first, so that one which another command adds meanwhile is not taken for removed.
+    let mut records = stored::containers(base)?;
+    records.retain(|_, known| known.engine == real.kind.program());
+    if records.is_empty() {
+        return Ok(());
+    }
+    let existing = real.ask(&["ps", "-a", "--format", "{{.Names}}"])?;
+    for known in records.values() {
+        let Some(name) = known.names.first() else {
+            continue;
+        };
+        if existing.split([',', '\n']).any(|listed| listed == name) {
+            refresh(real, base, known)?;
+        } else {
+            stored::disconnect(base, name)?;
+        }
+    }
+    Ok(())
 }
 
 /// Finds a connected container by its name or its ID. A [guest](joined) is not connected.
@@ -155,7 +191,7 @@ fn text(value: &Value) -> &str {
 
 /// Returns the record for the output of `docker inspect`. Its names are the container's, its short ID and
 /// then the aliases.
-fn read_container(object: &Value, aliases: &[String]) -> Result<Container> {
+fn read_container(real: &RealEngine, object: &Value, aliases: &[String]) -> Result<Container> {
     let name = text(&object["Name"]).trim_start_matches('/');
     ensure!(
         !name.is_empty() && object["NetworkSettings"].is_object(),
@@ -179,6 +215,7 @@ fn read_container(object: &Value, aliases: &[String]) -> Result<Container> {
         Some((port.strip_suffix("/tcp")?.parse().ok()?, addresses.min()?))
     });
     Ok(Container {
+        engine: real.kind.program().to_owned(),
         names,
         address: endpoints.find_map(|endpoint| text(&endpoint["IPAddress"]).parse().ok()),
         ports: ports.collect(),
@@ -206,25 +243,10 @@ pub fn ensure_real(real: &RealEngine) -> Result<()> {
     Ok(())
 }
 
-/// Records a container. If the network is full, it first forgets those that the engine has removed.
-pub fn record(real: &RealEngine, base: &Paths, container: Container) -> Result<()> {
-    if stored::connect(base, container.clone()).is_ok() {
-        return Ok(());
-    }
-    for known in stored::containers(base)?.values() {
-        if let Some(name) = known.names.first()
-            && real.inspect(None, name).is_err()
-        {
-            stored::disconnect(base, name)?;
-        }
-    }
-    stored::connect(base, container).map(drop)
-}
-
 /// Records a container as a member of the network `kind`.
-fn record_member(real: &RealEngine, base: &Paths, container: Container) -> Result<()> {
+fn record_member(base: &Paths, container: Container) -> Result<()> {
     joined::unmark(base, &container.names[0])?;
-    record(real, base, container)
+    stored::connect(base, container).map(drop)
 }
 
 /// Returns the IDs of the running containers in a network of the engine.
@@ -242,17 +264,18 @@ pub fn read_member(real: &RealEngine, network: &str, id: &str) -> Result<Option<
     }
     let aliases = object["NetworkSettings"]["Networks"][network]["Aliases"].as_array();
     let aliases = Vec::from_iter(aliases.into_iter().flatten().map(|alias| text(alias).to_owned()));
-    read_container(&object, &aliases).map(Some)
+    read_container(real, &object, &aliases).map(Some)
 }
 
-/// Records the containers that have joined the engine's network `kind`, or another one with a node, without
-/// the link.
+/// Brings the records up to date, and adds the containers that have joined the engine's network `kind`, or
+/// another one with a node.
 pub fn adopt(real: &RealEngine, base: &Paths) -> Result<()> {
+    refresh_all(real, base)?;
     for id in running_in(real, NAME)? {
         if find(base, &id)?.is_none()
             && let Some(container) = read_member(real, NAME, &id)?
         {
-            record_member(real, base, container)?;
+            record_member(base, container)?;
         }
     }
     joined::adopt(real, base)
@@ -270,43 +293,6 @@ pub fn adopt_for_registries(link: &Link<'_>, command: &[OsString]) {
     }
 }
 
-/// `docker run` and `docker create` in these networks.
-pub fn run_container(link: &Link<'_>, networks: &[String]) -> Result<i32> {
-    if networks.iter().any(|name| name == NAME) {
-        // If the network cannot be created, the real program says what is wrong.
-        let _ = ensure_real(link.real);
-    } else if !networks.iter().any(|name| link.is_joined(name)) {
-        return link.pass_on();
-    }
-    let is_detach_flag = |word: &str| match word.strip_prefix('-') {
-        Some(rest) if rest.starts_with('-') => word.starts_with("--detach"),
-        Some(letters) => letters.contains('d'),
-        None => false,
-    };
-    if !link
-        .words
-        .iter()
-        .any(|word| is_detach_flag(&word.to_string_lossy()))
-    {
-        return link.pass_on();
-    }
-    run_and_adopt(link)
-}
-
-/// Runs a command with the real program, and then records the containers that it has added.
-pub fn run_and_adopt(link: &Link<'_>) -> Result<i32> {
-    let code = link.real.run(link.words)?;
-    if code == 0
-        && let Err(error) = adopt(link.real, &link.base)
-    {
-        warn(&format!(
-            "kind's nodes do not know the container: {}",
-            error_chain(&error)
-        ));
-    }
-    Ok(code)
-}
-
 pub fn connect(link: &Link<'_>, name: &str, aliases: &[String]) -> Result<i32> {
     ensure!(
         link.node(name).is_none(),
@@ -315,8 +301,10 @@ pub fn connect(link: &Link<'_>, name: &str, aliases: &[String]) -> Result<i32> {
     // The nodes reach the published ports anyway, and rootless podman cannot connect most containers.
     let _ = ensure_real(link.real).and_then(|()| link.real.ask(link.words));
     let object = link.real.inspect(None, name)?;
-    let container = read_container(&object, aliases).with_context(|| format!("connect {name:?}"))?;
-    record_member(link.real, &link.base, container)?;
+    let container =
+        read_container(link.real, &object, aliases).with_context(|| format!("connect {name:?}"))?;
+    refresh_all(link.real, &link.base)?;
+    record_member(&link.base, container)?;
     // The new record lacks the aliases of the container's other networks.
     joined::adopt(link.real, &link.base).map(|()| 0)
 }
@@ -357,12 +345,17 @@ mod tests {
                 },
             },
         });
+        let real = &RealEngine::find(Engine::Docker);
         let expected = Container {
+            engine: "docker".into(),
             names: ["registry", "0123456789ab", "alias"].map(String::from).into(),
             address: Some([172, 18, 0, 2].into()),
             ports: [(5000, ([127, 0, 0, 1], 5001).into())].into(),
         };
-        assert_eq!(read_container(&object, &["alias".into()]).unwrap(), expected);
-        assert!(read_container(&json!({"Id": "an image"}), &[]).is_err());
+        assert_eq!(
+            read_container(real, &object, &["alias".into()]).unwrap(),
+            expected
+        );
+        assert!(read_container(real, &json!({"Id": "an image"}), &[]).is_err());
     }
 }

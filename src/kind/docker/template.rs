@@ -40,6 +40,21 @@ pub fn render(format: &str, object: &Json, labels: &Json) -> Result<String> {
         .func("json", |args| Ok(string(to_json(argument(args, 0)?).to_string())))
         .func("lower", |args| Ok(string(text(args, 0)?.to_lowercase())))
         .func("upper", |args| Ok(string(text(args, 0)?.to_uppercase())))
+        .func("title", |args| Ok(string(title(&text(args, 0)?))))
+        .func("truncate", |args| {
+            Ok(string(String::from_iter(
+                text(args, 0)?.chars().take(count(args, 1)?),
+            )))
+        })
+        .func("pad", |args| {
+            let text = text(args, 0)?;
+            if text.is_empty() {
+                return Ok(string(text));
+            }
+            Ok(string(
+                " ".repeat(count(args, 1)?) + &text + &" ".repeat(count(args, 2)?),
+            ))
+        })
         .func("split", |args| {
             let (whole, separator) = (text(args, 0)?, text(args, 1)?);
             Ok(Value::List(whole.split(&separator).map(string).collect()))
@@ -77,6 +92,22 @@ fn argument(args: &[Value], at: usize) -> Result<&Value, TemplateError> {
 
 fn text(args: &[Value], at: usize) -> Result<String, TemplateError> {
     argument(args, at).map(Value::to_string)
+}
+
+fn count(args: &[Value], at: usize) -> Result<usize, TemplateError> {
+    let count = text(args, at)?.parse::<u16>().map(usize::from);
+    count.map_err(|_| TemplateError::Exec("expected a number from 0 to 65535".into()))
+}
+
+/// Capitalizes each word.
+fn title(text: &str) -> String {
+    let mut titled = String::new();
+    for word in text.split_inclusive(|c: char| !c.is_alphanumeric() && c != '_') {
+        let mut letters = word.chars();
+        titled.extend(letters.next().into_iter().flat_map(char::to_uppercase));
+        titled.push_str(letters.as_str());
+    }
+    titled
 }
 
 fn string(text: impl Into<Arc<str>>) -> Value {
@@ -216,6 +247,10 @@ mod tests {
                 "7",
             ),
             (r#"{{.Label "role" | upper}}"#, "WORKER"),
+            (
+                r#"{{title "a b-c"}}{{pad (truncate .Id 2) 1 2}}{{pad "" 1 1}}"#,
+                "A B-C ab  ",
+            ),
             (r#"{{join (split .Id "b") "-"}}"#, "a-c"),
             ("{{ .IPAM.Config }}", "[{10.0.0.0/16  10.0.0.1 map[]}]"),
         ] {

@@ -11,7 +11,7 @@ exits() {
 address=${2%%/*}
 node=kind-control-plane
 
-mkdir engine
+mkdir engine containers
 cat >engine/docker <<ENGINE
 #!/bin/sh
 case "\$*" in
@@ -21,6 +21,12 @@ case "\$*" in
 "network inspect absent") exit 1 ;;
 "ps -q --filter network=build") echo registry ;;
 "ps --format {{.Names}}") echo registry ;;
+"ps -a --format {{.Names}}") echo registry && ls $PWD/containers ;;
+"ps -q --filter network=kind") grep -rl '"IPAddress": "[0-9]' $PWD/containers | sed 's|.*/||' ;;
+"network inspect kind") echo '[{"Name": "kind", "Id": "fedcba9876543210"}]' ;;
+"inspect one" | "inspect two") cat $PWD/containers/\$2 ;;
+"start one" | "stop one" | "rm one") ;;
+"run --network kind two") read -r _ ;;
 "save -- app:latest") cat $PWD/$1 ;;
 ps* | network*) ;;
 *) echo "real: \$*" && exit 7 ;;
@@ -97,6 +103,27 @@ resolves registry.build.
 docker network disconnect build $node
 exits 2 resolves registry.build.
 exits 1 docker network disconnect build $node
+
+# The record of a container follows its engine, which gives an address that has become free to the next one.
+container() {
+    printf '[{"Id": "%s", "Name": "/%s", "NetworkSettings": {"Networks": {"kind": {"IPAddress": "%s"}}}}]' \
+        "$1" "$1" "$2" >"containers/$1"
+}
+records() { cat "$(find "$HOME" -name kind-network.json)"; }
+container one 192.0.2.2
+docker start one
+resolves one.
+records | grep -F 192.0.2.2
+container one ""
+docker stop one
+records | exits 1 grep -F 192.0.2.2
+container two 192.0.2.2
+# The engine ends this container when it gets a line.
+timeout 60 sh -c "until docker exec $node getent hosts two.; do :; done" | docker run --network kind two
+rm containers/one
+docker rm one
+exits 2 resolves one.
+is "$(docker network inspect fedcba987654 -f '{{.Id}} {{(index .IPAM.Config 0).Subnet}}')" "fedcba9876543210 127.243.0.0/16"
 kubectl wait pod/web --for condition=Ready --timeout 60s
 
 docker stop -t 1 $node
