@@ -97,7 +97,7 @@ mod wire;
 
 pub use cgroup::{Available, Version, cgroups_available, cgroups_offered};
 pub use lsm::is_selinux_enforcing;
-pub use rootfs::{VOLATILE_ROOT, mount_overlay};
+pub use rootfs::{VOLATILE_ROOT, find_layer_user, mount_overlay};
 pub use seccomp::{default_seccomp, default_seccomp_for};
 
 /// Version of the runtime-spec this runtime follows.

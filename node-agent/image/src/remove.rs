@@ -9,7 +9,6 @@ use std::{
 };
 
 use skiff_protocol::image::Pruned;
-use skiff_sys::mount_table;
 
 use crate::{
     Error, Image, ImageStore, Survey,
@@ -20,9 +19,6 @@ use crate::{
     provenance::RECEIPTS,
     size_of, sweep,
 };
-
-/// Length of the prefix of a layer's name that identifies it.
-const SHORT_NAME: usize = 12;
 
 /// The processes whose holds stop a removal. The mounts of containers always do.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -277,15 +273,9 @@ fn delete(layers: Vec<PathBuf>) -> Result<u64, Error> {
     Ok(bytes)
 }
 
-/// A process in whose mount namespace one of these directories is mounted as a layer. Containers with many
-/// layers show no more of each than [`SHORT_NAME`].
+/// Returns a process that has mounted one of these layers of this store.
 fn user_of(layers: &[PathBuf]) -> Result<Option<i32>, Error> {
-    let names: Vec<_> = layers
-        .iter()
-        .filter_map(|layer| layer.file_name()?.to_str())
-        .map(|name| name.get(..SHORT_NAME).unwrap_or(name))
-        .collect();
-    mount_table::find_process(|mount| names.iter().any(|name| mount.mentions(name)))
+    skiff_runtime::find_layer_user(layers)
         .map_err(|error| Error::store("search the mount tables in", Path::new("/proc"), error))
 }
 
@@ -424,7 +414,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let name = "test-mounted-by-a-container";
         let store = store(dir.path(), &[("a", &[name], Some(1000))]);
-        // As the runtime names many layers.
+        // As release 0.5.0 names many layers, without their store.
         let script = format!(
             "mount -t tmpfs other,{},other \"$0\" && echo && read _",
             &name[..12]
@@ -442,6 +432,57 @@ mod tests {
         assert!(matches!(refused, Err(Error::InUse { .. })), "{refused:?}");
         container.wait().unwrap();
         store.remove("r.test/a:1").unwrap();
+    }
+
+    #[test]
+    fn a_mounted_layer_stays_in_its_own_store_under_any_path_and_in_no_other() {
+        use nix::mount::{MsFlags, mount};
+        if !nix::unistd::getuid().is_root() {
+            return skiff_test_skip::unmet("mounting needs root");
+        }
+        let dir = tempfile::tempdir().unwrap();
+        // For this thread only.
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+        let private = MsFlags::MS_PRIVATE | MsFlags::MS_REC;
+        mount(None::<&str>, "/", None::<&str>, private, None::<&str>).unwrap();
+        mount(
+            Some("test"),
+            dir.path(),
+            Some("tmpfs"),
+            MsFlags::empty(),
+            None::<&str>,
+        )
+        .unwrap();
+        // The paths of a hundred layers do not fit into the options of a mount.
+        for count in [1, 100] {
+            let at = |name: &str| dir.path().join(format!("{name}-{count}"));
+            let layers =
+                Vec::from_iter((0..count).map(|n| format!("{n:03}{count}-in-two-stores-on-one-machine")));
+            let layers = Vec::from_iter(layers.iter().map(String::as_str));
+            let [used, other] = ["used", "other"].map(|name| store(&at(name), &[("a", &layers, None)]));
+            for name in ["root", "upper", "work"] {
+                std::fs::create_dir(at(name)).unwrap();
+            }
+            std::os::unix::fs::symlink(at("used"), at("link")).unwrap();
+            let lower = Vec::from_iter(layers.iter().map(|name| at("link").join("layers").join(name)));
+            skiff_runtime::mount_overlay(&at("root"), &lower, &at("upper"), &at("work"), false).unwrap();
+            // The path by which the layers were mounted now leads to the other store.
+            std::fs::remove_file(at("link")).unwrap();
+            std::os::unix::fs::symlink(at("other"), at("link")).unwrap();
+            // Only the mounts of whole processes are searched.
+            let mut container = std::process::Command::new("cat")
+                .stdin(std::process::Stdio::piped())
+                .spawn()
+                .unwrap();
+
+            other.remove("r.test/a:1").unwrap();
+            let refused = used.remove("r.test/a:1");
+            assert!(matches!(refused, Err(Error::InUse { .. })), "{refused:?}");
+            container.wait().unwrap();
+            nix::mount::umount(&at("root")).unwrap();
+            used.remove("r.test/a:1").unwrap();
+        }
+        nix::mount::umount2(dir.path(), nix::mount::MntFlags::MNT_DETACH).unwrap();
     }
 
     #[test]

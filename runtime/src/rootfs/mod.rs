@@ -8,6 +8,7 @@
 mod cgroupfs;
 mod devices;
 mod hide;
+mod layer_use;
 pub(crate) mod mounts;
 pub(crate) mod options;
 pub(crate) mod prepared;
@@ -15,13 +16,11 @@ pub(crate) mod procfs;
 mod propagation;
 
 pub(crate) use self::hide::{check_null, is_null};
+pub use self::layer_use::find_layer_user;
 
 use std::{
     io,
-    os::{
-        fd::{AsFd, AsRawFd, OwnedFd},
-        unix::ffi::OsStrExt,
-    },
+    os::fd::{AsFd, AsRawFd, OwnedFd},
     path::{Path, PathBuf},
 };
 
@@ -434,11 +433,11 @@ fn mount_overlay_with(
     // Many layers with long names do not fit into one page of options: name them by descriptor instead. (From
     // Linux 6.5 layers can be given one by one, but older kernels are in use.)
     let mut open = Vec::new();
-    let mut source = b"overlay".to_vec();
+    let mut source = layer_use::source(lower)?;
     let options = if by_path.len() <= MAX_OPTIONS_BYTES {
         by_path
     } else {
-        source = short_names(lower);
+        layer_use::add_names(&mut source, lower);
         let mut name = |path: &Path| -> io::Result<String> {
             let fd = open_path(path)?;
             let name = format!("/proc/self/fd/{}", fd.as_raw_fd());
@@ -452,18 +451,6 @@ fn mount_overlay_with(
         std::ffi::CString::new(options).map_err(|_| crate::error::invalid("NUL in a layer's path"))?;
     rustix::mount::mount(source, at, "overlay", MountFlags::empty(), options.as_c_str())
         .context(|| format!("mount the overlay with upper directory {upper:?}"))
-}
-
-/// Returns the prefixes of the layers' names, as many as fit. Layer removal searches /proc/*/mountinfo for
-/// layers in use, and file descriptor paths would not identify them.
-fn short_names(lower: &[PathBuf]) -> Vec<u8> {
-    let mut names = Vec::new();
-    for name in lower.iter().rev().filter_map(|layer| layer.file_name()) {
-        names.extend(name.as_bytes().iter().take(12));
-        names.push(b',');
-    }
-    names.truncate(MAX_OPTIONS_BYTES);
-    names
 }
 
 /// The option string; `lower` comes lowest first, the kernel wants the top one first.

@@ -70,7 +70,7 @@ docker exec $node ctr --namespace=k8s.io images tag --force 127.0.0.1:5000/hello
 docker exec $node crictl images | grep 'kind.local/hello  *v2'
 kubectl run web --image kind.local/hello:v2 --image-pull-policy Never
 
-# An image stays while any process of the machine has mounted one of its layers, so this one has a layer of its own.
+# An image stays while a pod uses one of its layers, so this one has a layer of its own.
 mkdir own
 echo "$PWD" >own/file
 tar -cf own/layer.tar -C own file
