@@ -6,6 +6,7 @@ use futures::StreamExt as _;
 use skiff_api::Server;
 use skiff_controllers::{Metrics, resolve_gateways, supervise_loop};
 use skiff_gateway::Resolutions;
+use skiff_protocol::ports::NodePortRange;
 
 use crate::controllers::ControllerApi;
 
@@ -14,6 +15,7 @@ pub(crate) fn start(
     server: &Server,
     is_enabled: bool,
     pool: Option<&skiff_controllers::Pool>,
+    node_ports: NodePortRange,
     metrics: Metrics,
 ) -> (Resolutions, impl Future<Output = ()> + Send + use<>) {
     let (output, resolutions) = tokio::sync::watch::channel(None);
@@ -24,7 +26,7 @@ pub(crate) fn start(
     let resolving = async move {
         if is_enabled {
             let api = Arc::new(api);
-            let resolve = || resolve_gateways(api.clone(), has_pool, output.clone());
+            let resolve = || resolve_gateways(api.clone(), has_pool, node_ports, output.clone());
             return supervise_loop("gateway-resolver", metrics, resolve).await;
         }
         // The empty resolution makes nodes that have served Gateways close their listeners.

@@ -10,6 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, anyhow};
 use skiff_api::{ClusterFacts, DualRange, Server};
+use skiff_protocol::ports::NodePortRange;
 use skiff_store::{FirstStart, Leadership, Store};
 use skiff_tasks::{Tasks, retention};
 use tokio::sync::watch;
@@ -59,6 +60,8 @@ pub struct Config {
     pub node_cidr_mask_size: u8,
     /// Addresses of services.
     pub service_cidr: DualRange,
+    /// The range of node ports.
+    pub node_ports: NodePortRange,
     /// DNS domain of the cluster.
     pub cluster_domain: String,
     /// The address pool of load balancers; without one, they use the nodes' addresses.
@@ -145,7 +148,6 @@ pub async fn start(mut config: Config) -> Result<Member> {
         service_account_keys: pki.service_account_keys(),
         issuer: with_name(config.issuer, &config.cluster_domain),
         service_cidr: config.service_cidr,
-        node_ports: skiff_protocol::ports::NODE_PORTS,
         advertise: config.advertise,
         secrets_key: Some(pki.dir().join("secrets.key")),
         join: Some(Arc::new(signer)),
@@ -157,6 +159,7 @@ pub async fn start(mut config: Config) -> Result<Member> {
         exposes_registry: config.exposes_registry,
         timeouts: skiff_api::Timeouts::default(),
         profile: skiff_api::Profile {
+            node_ports: config.node_ports,
             kind_domain: config.is_kind.then_some(config.cluster_domain.clone()),
             emulated_version: config.emulated_version,
             ..skiff_api::Profile::default()
@@ -320,7 +323,9 @@ impl Member {
         let metrics = skiff_controllers::Metrics::default();
         let has_gateway = !disabled.contains(&skiff_api::Component::Gateway);
         let pool = load_balancer_pool.as_ref().filter(|pool| pool.is_on_nodes());
-        let (gateways, resolving) = crate::gateways::start(&self.server, has_gateway, pool, metrics.clone());
+        let node_ports = self.registry().profile().node_ports;
+        let (gateways, resolving) =
+            crate::gateways::start(&self.server, has_gateway, pool, node_ports, metrics.clone());
         self.tasks
             .spawn_essential_until_stop("Gateway resolver", resolving);
         let config = skiff_controllers::Config {
@@ -332,6 +337,7 @@ impl Member {
             pod_cidr: cluster_cidr.to_string(),
             node_cidr_mask_size,
             node_grace_seconds: 40,
+            has_load_balancer: !disabled.contains(&skiff_api::Component::ServiceLb),
             load_balancer_pool,
             has_autoscaler: !disabled.contains(&skiff_api::Component::Hpa),
             system_pods: self.system_pods.clone(),
@@ -562,6 +568,7 @@ mod tests {
             cluster_cidr: "10.244.0.0/16".parse()?,
             node_cidr_mask_size: 24,
             service_cidr: "10.96.0.0/16".parse()?,
+            node_ports: NodePortRange::default(),
             cluster_domain: "cluster.local".into(),
             load_balancer_pool: None,
             audit: None,

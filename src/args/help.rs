@@ -32,7 +32,7 @@ const HEADINGS: [(&str, &str); 11] = [
     ),
     (
         "Network",
-        "cluster-* service-cidr node-cidr-mask-size load-balancer-pool node-port-address resolv-conf egress proxy-mode on-demand-endpoints drain-timeout",
+        "cluster-* service-cidr service-node-port-range node-cidr-mask-size load-balancer-pool node-port-address resolv-conf egress proxy-mode on-demand-endpoints drain-timeout",
     ),
     ("Ingress and certificates", "ingress-* acme*"),
     (

@@ -160,6 +160,7 @@ fn serve(
             .node_cidr_mask_size
             .unwrap_or(skiff_control::pod_ranges::DEFAULT_MASK),
         service_cidr: fixed.service_cidr,
+        node_ports: args.service_node_port_range.unwrap_or_default(),
         cluster_domain: fixed.cluster_domain,
         load_balancer_pool: crate::topology::network::pool_of(paths)?.or(args.load_balancer_pool.clone()),
         audit: args.audit().map(|config| audit::Config {

@@ -3,7 +3,6 @@
 use std::{
     ffi::OsString,
     net::{IpAddr, SocketAddr, TcpListener},
-    ops::RangeInclusive,
     path::{Path, PathBuf},
 };
 
@@ -15,6 +14,7 @@ use skiff_control::{
     pki::MinTls,
     standalone::{self, Scope, Tls},
 };
+use skiff_protocol::ports::NodePortRange;
 
 use super::{
     flags,
@@ -78,8 +78,8 @@ struct Args {
     #[arg(long, value_name = "CIDR", default_value = "10.0.0.0/24")]
     service_cluster_ip_range: DualRange,
     /// Range of node ports
-    #[arg(long, value_name = "FIRST-LAST", default_value = "30000-32767", value_parser = port_range)]
-    service_node_port_range: RangeInclusive<u16>,
+    #[arg(long, value_name = "FIRST-LAST", default_value_t)]
+    service_node_port_range: NodePortRange,
     /// Policy of the audit log
     #[arg(long, value_name = "FILE")]
     audit_policy_file: Option<PathBuf>,
@@ -132,7 +132,7 @@ impl Args {
                 keys: Vec::new(),
             },
             service_cidr: self.service_cluster_ip_range.trunc(),
-            node_ports: self.service_node_port_range.clone(),
+            node_ports: self.service_node_port_range,
             audit: self.audit(),
             oidc: self.oidc.config(),
             listener: TcpListener::bind(address).with_context(|| format!("listen on {address}"))?,
@@ -209,16 +209,6 @@ fn scope() -> Result<Scope> {
         Some("all") => Ok(Scope::Simulation),
         _ => bail!("{CONTROLLERS} is {value:?}, but must be none, gc or all"),
     }
-}
-
-fn port_range(text: &str) -> Result<RangeInclusive<u16>> {
-    let (first, last) = text.split_once('-').context("expected FIRST-LAST")?;
-    let range = first.parse()?..=last.parse()?;
-    ensure!(
-        !range.is_empty() && !range.contains(&0),
-        "the range is empty, or has the port 0"
-    );
-    Ok(range)
 }
 
 fn read(path: &Path) -> Result<String> {

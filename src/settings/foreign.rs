@@ -105,7 +105,6 @@ pub fn component(name: &str) -> Option<&'static str> {
     Some(match name {
         "traefik" => "skiff's own Ingress is called `ingress`",
         "metrics-server" => "skiff's own is called `metrics`",
-        "servicelb" => "leave it out; skiff ignores a Service that has a loadBalancerClass",
         "local-storage" => "leave it out, and delete the StorageClass `local`",
         "coredns" => "leave it out; cluster DNS is built in",
         _ => return None,

@@ -92,6 +92,7 @@ impl Settings {
 
     /// Refuses settings that contradict each other.
     fn check(&self) -> anyhow::Result<()> {
+        self.server.check()?;
         self.node.ingress.check()?;
         self.check_loopback()
     }

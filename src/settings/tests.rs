@@ -113,6 +113,15 @@ fn the_proxy_protocol_needs_a_trusted_proxy_from_any_source() {
 }
 
 #[test]
+fn a_pool_needs_the_built_in_load_balancer() {
+    let machine = Machine::new(None);
+    let both = "--lan --load-balancer-pool=192.0.2.1 --disable=servicelb";
+    let refusal = machine.start(both).err().unwrap().to_string();
+    assert!(refusal.contains("needs the built-in load balancer"), "{refusal}");
+    machine.start("--disable=servicelb").unwrap();
+}
+
+#[test]
 fn the_file_is_read_as_people_type_it() {
     let machine = Machine::new(None);
     machine.configure(
@@ -223,7 +232,7 @@ fn samples() -> [&'static str; 2] {
         "--oidc-issuer-url=https://id.test --oidc-client-id=c --oidc-username-claim=email --oidc-username-prefix=- \
          --oidc-groups-claim=g --oidc-groups-prefix=p: --oidc-required-claim=a=b,c --oidc-ca-file=/c --oidc-signing-algs=ES256 \
          --service-account-issuer=b --service-account-issuer=https://a.test/x,y --service-account-jwks-uri=https://a.test/k \
-         --service-account-signing-key-file=/k \
+         --service-account-signing-key-file=/k --service-node-port-range=2000+9 --ingress-backend-idle-timeout=1500ms \
          --backup-s3-url=https://s3.test/b --backup-s3-region=r --backup-s3-credentials-file=/s --resolv-conf= --eviction-hard=",
     ]
 }

@@ -10,6 +10,7 @@ use std::{
 use clap::ValueEnum;
 use skiff_control::{Component, DualRange, KubernetesVersion, Pool};
 use skiff_node_agent::{KubeletPort, Taint, Thresholds};
+use skiff_protocol::ports::NodePortRange;
 
 use super::{Egress, ProxyMode, SwapBehavior, TlsVersion};
 
@@ -50,7 +51,7 @@ macro_rules! spell {
 }
 
 spell!(ToString::to_string => bool, u8, u16, u32, u64, usize, NonZeroU16, String, IpAddr, Ipv4Addr, ipnet::IpNet);
-spell!(ToString::to_string => DualRange, KubernetesVersion, Pool, KubeletPort, Taint, Thresholds);
+spell!(ToString::to_string => DualRange, KubernetesVersion, NodePortRange, Pool, KubeletPort, Taint, Thresholds);
 spell!(variant => Egress, ProxyMode, SwapBehavior, TlsVersion);
 spell!(|path| path.display().to_string() => PathBuf);
 spell!(|component| component.name().to_owned() => Component);

@@ -11,11 +11,19 @@ pub enum Component {
     Ingress,
     /// `metrics.k8s.io` and `custom.metrics.k8s.io`.
     Metrics,
+    /// The load balancer of Services without a `loadBalancerClass`.
+    ServiceLb,
 }
 
 impl Component {
     /// Every component.
-    pub const ALL: [Self; 4] = [Self::Gateway, Self::Hpa, Self::Ingress, Self::Metrics];
+    pub const ALL: [Self; 5] = [
+        Self::Gateway,
+        Self::Hpa,
+        Self::Ingress,
+        Self::Metrics,
+        Self::ServiceLb,
+    ];
 
     /// Returns the name that `--disable` takes.
     pub fn name(self) -> &'static str {
@@ -24,6 +32,7 @@ impl Component {
             Self::Hpa => "hpa",
             Self::Ingress => "ingress",
             Self::Metrics => "metrics",
+            Self::ServiceLb => "servicelb",
         }
     }
 }

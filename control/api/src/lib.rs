@@ -97,8 +97,6 @@ pub struct Config {
     pub issuer: Issuer,
     /// The range of service addresses, e.g. `10.96.0.0/16`; the first is the service `kubernetes`.
     pub service_cidr: DualRange,
-    /// The range of node ports. Kubernetes: 30000-32767.
-    pub node_ports: std::ops::RangeInclusive<u16>,
     /// The address at which other machines and pods reach this server: the endpoint of the service
     /// `kubernetes`.
     pub advertise: SocketAddr,

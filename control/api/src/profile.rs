@@ -5,6 +5,7 @@ use serde::{
     Deserialize,
     de::{IntoDeserializer as _, value::Error},
 };
+use skiff_protocol::ports::NodePortRange;
 use skiff_schema::KubernetesVersion;
 
 /// The parts of the API server that are in force. The default is that of a cluster.
@@ -21,6 +22,8 @@ pub struct Profile {
     /// is in force once it is written, and a pod is visibly terminating before it goes. A cluster saves that
     /// time.
     pub has_test_timing: bool,
+    /// The range of node ports.
+    pub node_ports: NodePortRange,
     /// The DNS domain of a kind cluster, which has kind's system objects; `None` in any other.
     pub kind_domain: Option<String>,
     /// The CAs of client certificates in PEM, for a server that has no [`Join`](crate::Join) to name them.
@@ -36,6 +39,7 @@ impl Default for Profile {
             has_node_authorizer: true,
             has_additions: true,
             has_test_timing: false,
+            node_ports: NodePortRange::default(),
             kind_domain: None,
             client_ca: String::new(),
             emulated_version: None,

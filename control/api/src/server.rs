@@ -91,12 +91,7 @@ impl Server {
         let stop = tasks.stop_token();
         let dialer = Arc::new(Dialer::new(config.members.as_ref(), stop.clone()));
         storage.set_converter(Arc::new(WebhookConverter(dialer.clone())));
-        let registry = Registry::new(
-            storage.clone(),
-            dialer.clone(),
-            config.service_cidr,
-            config.node_ports,
-        );
+        let registry = Registry::new(storage.clone(), dialer.clone(), config.service_cidr);
         let connections = TaskTracker::new();
         let dropped = CancellationToken::new();
         let _shards = dropped.clone().drop_guard();

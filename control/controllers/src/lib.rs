@@ -60,6 +60,8 @@ pub struct Config {
     pub node_cidr_mask_size: u8,
     /// A node whose Lease is older than this is not ready. Kubernetes: 40 s.
     pub node_grace_seconds: u64,
+    /// Whether Services of type LoadBalancer get addresses.
+    pub has_load_balancer: bool,
     /// Addresses for Services of type LoadBalancer. Without a pool they get the addresses of the nodes.
     pub load_balancer_pool: Option<Pool>,
     /// The output of [`resolve_gateways`], or an empty resolution if the Gateway API is disabled.

@@ -110,7 +110,7 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("disruption", "disruption-controller", disruption::Controller::new);
     list.add("stale-disruption", "disruption-controller", disruption::stale::Controller::new);
     list.add("gateway", "gateway-controller", |client| gateway::Controller::new(client, config));
-    list.add("loadbalancer", "service-controller", |client| loadbalancer::Controller::new(client, config.load_balancer_pool.clone()));
+    list.add("loadbalancer", "service-controller", |client| loadbalancer::Controller::new(client, config));
     list.add("ingress-status", "ingress-status-controller", ingress::Controller::new);
     list.add("podgc", "pod-garbage-collector", podgc::Controller::new);
     list.add("aggregation", "clusterrole-aggregation-controller", aggregation::Controller::new);

@@ -7,6 +7,7 @@ use std::{
 };
 
 use skiff_protocol::gateway::{self as config, Item, Socket};
+use skiff_protocol::ports::NodePortRange;
 
 use crate::{
     BUILT_IN_CLASS, CONTROLLER, Fault, Kind, Meta,
@@ -73,6 +74,7 @@ pub fn resolve(
     objects: &Objects,
     certificates: &mut Certificates,
     has_pool: bool,
+    node_ports: NodePortRange,
     previous: &[Gateway],
 ) -> (Vec<Gateway>, BTreeSet<String>) {
     // The key includes the namespace, because anyone can name any UID as the owner of a Service.
@@ -111,22 +113,27 @@ pub fn resolve(
         gateways.push(gateway);
     }
     add_listeners(objects, certificates, &mut gateways, has_pool);
-    place_listeners(objects, &mut gateways, previous);
+    place_listeners(objects, &mut gateways, node_ports, previous);
     (gateways, foreign)
 }
 
 /// Places the listeners of all Gateways before those of any ListenerSet, so that a set gains nothing from the
 /// age of its Gateway.
-fn place_listeners(objects: &Objects, gateways: &mut [Gateway], previous: &[Gateway]) {
+fn place_listeners(
+    objects: &Objects,
+    gateways: &mut [Gateway],
+    node_ports: NodePortRange,
+    previous: &[Gateway],
+) {
     let mut ports = holds::reserve(objects, gateways, previous);
     let mut sets = HashMap::new();
     for gateway in gateways {
-        ports.place(&mut gateway.listeners);
+        ports.place(&mut gateway.listeners, node_ports);
         sets.extend(gateway.sets.iter_mut().map(|set| (set.object.meta.key(), set)));
     }
     for object in oldest_first(&objects.listener_sets) {
         if let Some(set) = sets.get_mut(&object.meta.key()) {
-            ports.place(&mut set.listeners);
+            ports.place(&mut set.listeners, node_ports);
         }
     }
 }

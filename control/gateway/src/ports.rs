@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
-use skiff_protocol::{gateway::Protocol, ports::NODE_PORTS};
+use skiff_protocol::{gateway::Protocol, ports::NodePortRange};
 
 use crate::{Fault, hostname::covers, listeners::Listener};
 
@@ -125,15 +125,14 @@ impl Ports {
     }
 
     /// Places the listeners of one object.
-    pub fn place(&mut self, listeners: &mut [Listener]) {
+    pub fn place(&mut self, listeners: &mut [Listener], node_ports: NodePortRange) {
         let mut candidates = Vec::new();
         for (index, listener) in listeners.iter_mut().enumerate() {
             let Some(claim) = listener.claim.clone() else {
                 continue;
             };
-            if NODE_PORTS.contains(&claim.port) {
-                let (first, last) = NODE_PORTS.into_inner();
-                let message = format!("the ports {first}-{last} are reserved for node ports; choose another");
+            if node_ports.contains(claim.port) {
+                let message = format!("the ports {node_ports} are reserved for node ports; choose another");
                 listener.refusal = Some(Fault::new("PortUnavailable", message));
                 continue;
             }

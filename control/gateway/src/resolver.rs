@@ -9,6 +9,7 @@ use std::{
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use skiff_formats::pattern::Pattern;
+use skiff_protocol::ports::NodePortRange;
 use skiff_tasks::shares::Staging;
 
 use crate::{
@@ -110,6 +111,7 @@ struct Changes {
 #[derive(Default)]
 pub struct Resolver {
     has_pool: bool,
+    node_ports: NodePortRange,
     objects: Objects,
     /// The routes of each namespace.
     routes: BTreeMap<String, BTreeMap<RouteKey, CachedRoute>>,
@@ -140,6 +142,12 @@ impl Resolver {
                 .unwrap_or_default(),
             ..Self::default()
         }
+    }
+
+    /// Replaces the default range of node ports, in which no listener gets a port.
+    #[must_use]
+    pub fn with_node_ports(self, node_ports: NodePortRange) -> Self {
+        Self { node_ports, ..self }
     }
 
     /// Records the new state of an object, or the last state of one that no longer `exists`.
@@ -289,7 +297,7 @@ impl Resolver {
     pub fn resolve(&mut self, now: &str) -> Resolution {
         self.has_resolved = true;
         if self.changes.frame {
-            let new = Frame::new(&self.objects, self.has_pool, &self.served, now);
+            let new = Frame::new(&self.objects, self.has_pool, self.node_ports, &self.served, now);
             self.served = Arc::clone(&new.gateways);
             let old = mem::replace(&mut self.frame, new);
             self.changes.all_routes |=
@@ -425,10 +433,17 @@ fn replace<S: DeserializeOwned + Default>(
 }
 
 impl Frame {
-    fn new(objects: &Objects, has_pool: bool, previous: &[Gateway], now: &str) -> Self {
+    fn new(
+        objects: &Objects,
+        has_pool: bool,
+        node_ports: NodePortRange,
+        previous: &[Gateway],
+        now: &str,
+    ) -> Self {
         let mut certificates = Certificates::default();
         let mut items = Items::new();
-        let (gateways, foreign) = gateways::resolve(objects, &mut certificates, has_pool, previous);
+        let (gateways, foreign) =
+            gateways::resolve(objects, &mut certificates, has_pool, node_ports, previous);
         for gateway in &gateways {
             gateway.add_items(&certificates.items, &mut items);
         }

@@ -247,8 +247,14 @@ fn conflicts_and_bind_failures_show_in_the_status() {
 
 #[test]
 fn a_listener_gets_no_port_in_the_range_of_node_ports() {
-    let mut cluster = Cluster::new();
-    for (port, reason) in [(30080, "PortUnavailable"), (32768, "Accepted")] {
+    for (range, port, reason) in [
+        ("30000-32767", 30080, "PortUnavailable"),
+        ("30000-32767", 32768, "Accepted"),
+        ("32768-33000", 30080, "Accepted"),
+        ("32768-33000", 32768, "PortUnavailable"),
+    ] {
+        let mut cluster = Cluster::new();
+        cluster.0 = cluster.0.with_node_ports(range.parse().unwrap());
         let listener = json!({"name": "l", "port": port, "protocol": "HTTP"});
         cluster.gateway("shop/g", json!({"listeners": [listener]}));
         assert_eq!(reasons(&cluster.status("shop/g")["listeners"][0])[0], reason);

@@ -3,11 +3,12 @@
 
 mod tls;
 
-use std::{net::TcpListener, ops::RangeInclusive};
+use std::net::TcpListener;
 
 pub use skiff_api::Plugin;
 use skiff_api::{Component, DualRange, Profile, Server};
 pub use skiff_controllers::Scope;
+use skiff_protocol::ports::NodePortRange;
 use skiff_store::Store;
 use skiff_tasks::{Failure, Tasks};
 pub use tls::{Tls, TlsError};
@@ -26,7 +27,7 @@ pub struct Config {
     /// The addresses of Services.
     pub service_cidr: DualRange,
     /// The range of node ports.
-    pub node_ports: RangeInclusive<u16>,
+    pub node_ports: NodePortRange,
     /// The admission plugins that do not run.
     pub disabled_plugins: Vec<Plugin>,
     /// Whether the Node authorizer runs before RBAC.
@@ -76,7 +77,6 @@ pub async fn serve(config: Config, stop: impl Future<Output = ()>) -> Result<(),
         service_account_keys: vec![config.signing_key],
         issuer: config.issuer,
         service_cidr: config.service_cidr,
-        node_ports: config.node_ports,
         secrets_key: None,
         join: None,
         members: None,
@@ -89,6 +89,7 @@ pub async fn serve(config: Config, stop: impl Future<Output = ()>) -> Result<(),
         timeouts: skiff_api::Timeouts::default(),
         profile: Profile {
             disabled_plugins: config.disabled_plugins,
+            node_ports: config.node_ports,
             has_node_authorizer: config.has_node_authorizer,
             has_additions: config.scope == Scope::Simulation,
             has_test_timing: true,
@@ -110,6 +111,7 @@ pub async fn serve(config: Config, stop: impl Future<Output = ()>) -> Result<(),
         node_cidr_mask_size: 24,
         // Neither the simulated node nor the nodes that a test creates send heartbeats.
         node_grace_seconds: 365 * 24 * 3600,
+        has_load_balancer: true,
         load_balancer_pool: None,
         gateways,
         has_gateway: false,

@@ -118,6 +118,7 @@ pub(crate) const TABLE: &[(&str, WarningLifetime, &str)] = &[
     ("EndpointsLeftOut", Unchanged, "Split the Service into several with fewer ports."),
     ("TooManyEndpoints", Followed(Warn), "Split the Service into several with fewer ports."),
     ("AddressNotAllocated NoAddress", Unhealthy, "Use ports that a ready node can open. A Service may also get an address of --load-balancer-pool, and must have no loadBalancerClass."),
+    ("LoadBalancerDisabled", Unhealthy, "Install a load balancer such as MetalLB or kube-vip and give it free addresses, or start the servers without --disable servicelb."),
     ("ExternalIPUnreachable", Restated, "Add the address to a node's machine and route it there, or list an address that a node has."),
     ("RestrictionIgnored", Limit, "Set loadBalancerSourceRanges, or use the type ClusterIP."),
     ("PortNotAllocated", Restated, "Give the Service another port, or an address of its own. It gets this port when the other Service gives it up."),

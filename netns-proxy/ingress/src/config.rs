@@ -15,6 +15,10 @@ use skiff_socket::budget::{Budget, DESCRIPTORS};
 /// Limit on the header section of a request or response, with its first line.
 pub(crate) const MAX_HEADER_BYTES: usize = 64 * 1024;
 
+/// The most to which a rule can raise that limit for responses. No budget counts a head while it arrives, so
+/// it may hold no more than the window of an HTTP/2 stream does.
+pub(crate) const MAX_RAISED_HEADER_BYTES: usize = 256 * 1024;
+
 const MAX_DEFAULT_THREADS: usize = 8;
 
 /// Opens connections to backends.
@@ -165,7 +169,7 @@ pub struct Timeouts {
     /// The wait for response headers, from the last progress of the request body, except for gRPC. Zero
     /// disables it. Default: 60 s.
     pub response_header: Duration,
-    /// For an unused pooled connection. Default: 30 s.
+    /// For an unused pooled connection, unless its backend announces less. Default: 30 s.
     pub backend_idle: Duration,
     /// How long an HTTP/1 client may be idle during a [drain](crate::Proxy::drain). Default: 5 s.
     pub drain_idle: Duration,

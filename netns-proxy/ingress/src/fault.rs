@@ -61,7 +61,9 @@ pub enum Fault {
     StreamFailed,
     #[error("the backend's response is not valid HTTP/1; it may expect TLS or HTTP/2")]
     ResponseInvalid,
-    #[error("the backend's response headers exceed 64 KiB or 1,000 fields")]
+    #[error(
+        "the backend's response headers exceed 1,000 fields, or 64 KiB; an Ingress's proxy-buffer-size can allow up to 256 KiB"
+    )]
     HeadersTooLarge,
     #[error("the backend switched protocols without being asked, or without naming the protocol")]
     UpgradeInvalid,

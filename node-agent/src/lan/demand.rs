@@ -22,7 +22,7 @@ use kube::{
 };
 use skiff_netns_proxy::Protocol;
 use skiff_node_client::items;
-use skiff_protocol::gateway::MARKER_SERVICE;
+use skiff_protocol::{gateway::MARKER_SERVICE, names::load_balancer::DISABLED_MARKER};
 use skiff_support::{Backoff, chain};
 use skiff_traffic::Problems;
 use tokio::{sync::watch, time::sleep};
@@ -40,6 +40,8 @@ pub(super) struct Demand {
     pub exposed: Vec<Arc<Service>>,
     /// The Service that lists the ports of all Gateways.
     pub gateway_marker: Option<Arc<Service>>,
+    /// Whether the built-in load balancer is disabled.
+    pub is_balancer_disabled: bool,
     pub ingresses: Vec<Arc<Ingress>>,
     /// In a kind cluster, the nodes with an endpoint of each [local](balancers::is_local) load balancer, by
     /// its UID.
@@ -48,11 +50,14 @@ pub(super) struct Demand {
 
 impl Demand {
     fn set_services(&mut self, mut services: Vec<Arc<Service>>) {
-        let is_marker = |service: &&Arc<Service>| {
-            (service.namespace().as_deref(), &*service.name_any())
-                == (Some(MARKER_SERVICE.0), MARKER_SERVICE.1)
+        let find = |(namespace, name): (&str, &str)| {
+            let mut all = services.iter();
+            all.find(|service| {
+                service.namespace().as_deref() == Some(namespace) && service.name_any() == name
+            })
         };
-        self.gateway_marker = services.iter().find(is_marker).cloned();
+        self.gateway_marker = find(MARKER_SERVICE).cloned();
+        self.is_balancer_disabled = find(DISABLED_MARKER).is_some();
         services.retain(|service| {
             let kind = service.spec.as_ref().and_then(|spec| spec.type_.as_deref());
             matches!(kind, Some("NodePort" | "LoadBalancer"))

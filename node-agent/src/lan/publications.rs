@@ -154,6 +154,9 @@ pub(super) fn publications<'a>(
     }
     for object in demand.exposed.iter().filter(|object| is_balancer(object)) {
         let shown = balancer_nodes(object, nodes);
+        if demand.is_balancer_disabled && shown.is_empty() {
+            continue;
+        }
         let mut add = |suffix, address: IpAddr, role| {
             let ports = ports_of(object, |port| Some(port.port)).collect();
             let service = service(&name(object, suffix), &[address], ports, &shown);

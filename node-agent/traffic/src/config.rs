@@ -110,6 +110,8 @@ pub struct IngressConfig {
     pub proxy_protocol: bool,
     /// The default wait for response headers; `None`: the proxy's.
     pub response_timeout: Option<Duration>,
+    /// How long an unused connection to a backend is kept; `None`: as long as the proxy does by default.
+    pub backend_idle_timeout: Option<Duration>,
     /// Whether to log each request.
     pub access_log: bool,
 }

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 use skiff_control::standalone::Plugin;
-use skiff_protocol::ports::NODE_PORTS;
 
 use super::{fields, text, texts, tokens, walk};
 use crate::{
@@ -20,12 +19,13 @@ pub(super) const API_FLAGS: &str = "ClusterConfiguration.apiServer.extraArgs";
 
 /// The flags of the API server that are settings of the same name. Those in [`FILES`] name a file to read.
 const SETTINGS: &str = "audit-log-maxage audit-log-maxbackup audit-log-maxsize oidc-client-id oidc-groups-claim \
-    oidc-groups-prefix oidc-issuer-url oidc-required-claim oidc-signing-algs oidc-username-claim oidc-username-prefix";
+    oidc-groups-prefix oidc-issuer-url oidc-required-claim oidc-signing-algs oidc-username-claim oidc-username-prefix \
+    service-node-port-range";
 const FILES: &str = "audit-policy-file authentication-config oidc-ca-file";
 
 /// The flags for the API server's address, certificates and tokens, which a cluster chooses itself.
 const CHOSEN: &str = "bind-address cert-dir client-ca-file cloud-provider secure-port \
-    service-account-max-token-expiration service-node-port-range tls-*";
+    service-account-max-token-expiration tls-*";
 
 /// The flags that skiff lacks, without which a test of access or auditing could pass for the wrong reason.
 const UNTESTABLE: &str =
@@ -194,7 +194,6 @@ fn api_setting(plan: &mut Plan, node: &Profile, server: &Value, flag: &str, valu
 fn is_chosen_anyway(flag: &str, value: &str) -> bool {
     match flag {
         "bind-address" => value == "0.0.0.0",
-        "service-node-port-range" => value == format!("{}-{}", NODE_PORTS.start(), NODE_PORTS.end()),
         _ => is_listed(OWN, &format!("{flag}={value}")),
     }
 }

@@ -33,6 +33,10 @@ settings! {
         /// [default: 60s]
         #[arg(long, value_name = "DURATION", value_parser = timeout)]
         ingress_response_timeout: Option<Duration> => Remembered,
+        /// How long the built-in Ingress keeps an unused connection to a backend, unless the backend's
+        /// Keep-Alive header names a shorter time [default: 30s]
+        #[arg(long, value_name = "DURATION", value_parser = idle_timeout)]
+        ingress_backend_idle_timeout: Option<Duration> => Remembered,
         /// Log each request of Ingresses and Gateways to access.log in the agent's data directory
         #[arg(long)]
         ingress_access_log: bool => Remembered,
@@ -45,6 +49,14 @@ fn timeout(text: &str) -> Result<Duration, String> {
         timeout.is_zero() || (Duration::from_millis(1)..=Duration::from_hours(24)).contains(&timeout);
     if !is_valid {
         return Err("must be 0s, or between 1ms and 24h".to_owned());
+    }
+    Ok(timeout)
+}
+
+fn idle_timeout(text: &str) -> Result<Duration, String> {
+    let timeout = duration(text)?;
+    if !(Duration::from_millis(100)..=Duration::from_hours(24)).contains(&timeout) {
+        return Err("must be between 100ms and 24h".to_owned());
     }
     Ok(timeout)
 }
@@ -75,6 +87,7 @@ impl IngressArgs {
             trusted_proxies: self.ingress_trusted_proxy.clone(),
             proxy_protocol: self.ingress_proxy_protocol,
             response_timeout: self.ingress_response_timeout,
+            backend_idle_timeout: self.ingress_backend_idle_timeout,
             access_log: self.ingress_access_log,
         }
     }

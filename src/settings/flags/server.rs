@@ -6,6 +6,7 @@ use std::{
 };
 
 use skiff_control::{Component, DualRange, KubernetesVersion, Pool};
+use skiff_protocol::ports::NodePortRange;
 
 use super::{AcmeArgs, OidcArgs, ScheduleArgs, TokenArgs};
 use crate::{
@@ -60,6 +61,9 @@ settings! {
         /// 10.96.0.0/16, unless the host uses that]
         #[arg(long, value_name = "CIDR[,IPV6-CIDR]")]
         pub service_cidr: Option<DualRange> => Fixed,
+        /// Range of node ports; the same on every server [default: 30000-32767]
+        #[arg(long, value_name = "FIRST-LAST")]
+        pub service_node_port_range: Option<NodePortRange> => Remembered,
         /// Cluster DNS domain [default: the cluster's; for a new one cluster.local]
         #[arg(long, value_name = "DOMAIN")]
         pub cluster_domain: Option<String> => Fixed,
@@ -67,8 +71,8 @@ settings! {
         /// same on every server [default: services have the addresses of the nodes]
         #[arg(long, value_name = "ADDRESSES")]
         pub load_balancer_pool: Option<Pool> => Remembered,
-        /// Built-in components to switch off, separated by commas: gateway, hpa, ingress, metrics; the same
-        /// on every server
+        /// Built-in components to switch off, separated by commas: gateway, hpa, ingress, metrics,
+        /// servicelb; the same on every server
         #[arg(long, value_name = "COMPONENTS", value_delimiter = ',', value_parser = component)]
         pub disable: Vec<Component> => Remembered,
         /// Whether the built-in classes stand in for nginx, traefik, standard and local-path; stored in the
@@ -113,6 +117,16 @@ settings! {
 }
 
 impl ServerArgs {
+    /// Refuses a pool of addresses without the load balancer that assigns them.
+    pub(in crate::settings) fn check(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            self.load_balancer_pool.is_none() || !self.disable.contains(&Component::ServiceLb),
+            "--load-balancer-pool needs the built-in load balancer, which --disable servicelb switches off; \
+             leave one of them out, or drop a remembered one with --unset"
+        );
+        Ok(())
+    }
+
     /// Returns the audit log's settings, if it is enabled.
     pub fn audit(&self) -> Option<skiff_control::audit::Config> {
         Some(skiff_control::audit::Config {

@@ -1,6 +1,7 @@
 //! Answers a write that uses a part of the API which skiff does not carry out.
 
 use serde_json::Value;
+use skiff_protocol::names::load_balancer::DISABLED_MARKER;
 use skiff_resources::{
     FieldError,
     gaps::{self, Verdict},
@@ -14,6 +15,9 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<Vec<S
     let mut errors = Vec::new();
     let mut warnings = Vec::new();
     for finding in gaps::find(attributes.resource, object, attributes.old) {
+        if finding.is_of_load_balancer && is_load_balancer_disabled(attributes) {
+            continue;
+        }
         match finding.verdict {
             Verdict::Refused => errors.push(FieldError {
                 reason: "FieldValueForbidden",
@@ -30,4 +34,10 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<Vec<S
     } else {
         Err(Status::invalid(attributes.resource, meta::name(object), &errors))
     }
+}
+
+fn is_load_balancer_disabled(attributes: &Attributes<'_>) -> bool {
+    let (namespace, name) = DISABLED_MARKER;
+    let key = skiff_store::key::object("", "services", namespace, name);
+    attributes.storage.store().get(&key).is_some()
 }

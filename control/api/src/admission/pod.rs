@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use skiff_formats::json::list;
-use skiff_protocol::ports::{NODE_PORTS, lasting_containers};
+use skiff_protocol::ports::lasting_containers;
 
 use super::attributes::Attributes;
 use crate::{
@@ -37,12 +37,12 @@ pub(super) fn check_host_ports(attributes: &Attributes<'_>, pod: &Value) -> Resu
     let mut numbers = lasting_containers(list(pod, "spec.containers"), init)
         .flat_map(|container| list(container, "ports"))
         .filter_map(|port| u16::try_from(port["hostPort"].as_u64()?).ok());
-    let Some(number) = numbers.find(|number| NODE_PORTS.contains(number)) else {
+    let range = attributes.storage.profile().node_ports;
+    let Some(number) = numbers.find(|number| range.contains(*number)) else {
         return Ok(());
     };
-    let (first, last) = NODE_PORTS.into_inner();
     let why = format!(
-        "the hostPort {number} is in the range of node ports, {first}-{last}; choose another, or publish the \
+        "the hostPort {number} is in the range of node ports, {range}; choose another, or publish the \
          pod with a Service that has the nodePort {number}"
     );
     Err(attributes.forbidden(pod, &why))

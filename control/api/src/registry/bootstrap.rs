@@ -140,7 +140,7 @@ pub(super) async fn ensure(registry: &Registry, object: Value) -> Result<(), Sta
 /// Creates the service `kubernetes` at the first service address and, in a single-member cluster, its
 /// endpoint.
 async fn ensure_service(registry: &Registry, advertise: SocketAddr) -> Result<(), Status> {
-    let cidr = registry.ranges.service_cidr.v4;
+    let cidr = registry.service_cidr.v4;
     let first = std::net::Ipv4Addr::from(u32::from(cidr.network()) + 1);
     let labels = json!({"component": "apiserver", "provider": "kubernetes"});
     let service = json!({"apiVersion": "v1", "kind": "Service",

@@ -37,7 +37,7 @@ pub(crate) async fn keep(registry: &Registry, disabled: &[Component], class_alia
 /// Creates the objects that do not exist, and logs failures. If `class_aliases` is given, also marks the
 /// built-in classes accordingly.
 pub(crate) async fn create_missing(registry: &Registry, disabled: &[Component], class_aliases: Option<bool>) {
-    let ranges = registry.ranges.service_cidr;
+    let ranges = *registry.service_cidr;
     let mut objects = flow_control::built_in();
     objects.push(service_cidr(ranges));
     if registry.profile().has_additions {

@@ -254,7 +254,6 @@ mod tests {
             storage,
             crate::dialer::Dialer::new(None, Default::default()).into(),
             "10.96.0.0/24".parse().unwrap(),
-            30000..=32767,
         );
         let target = Target {
             resource: registry.resource("", "v1", "pods").unwrap(),

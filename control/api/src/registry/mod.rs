@@ -26,10 +26,7 @@ mod sleep;
 mod unreadable;
 mod update;
 
-use std::{
-    ops::{Deref, RangeInclusive},
-    sync::Arc,
-};
+use std::{ops::Deref, sync::Arc};
 
 use serde_json::Value;
 use skiff_resources::Resource;
@@ -59,30 +56,16 @@ pub use crate::{
 pub struct Registry {
     storage: Storage,
     admission: Arc<Chain>,
-    ranges: Arc<Ranges>,
+    service_cidr: Arc<DualRange>,
     quota_locks: Arc<quota::Locks>,
 }
 
-/// The ranges of Service addresses and node ports.
-struct Ranges {
-    service_cidr: DualRange,
-    node_ports: RangeInclusive<u16>,
-}
-
 impl Registry {
-    pub(crate) fn new(
-        storage: Storage,
-        dialer: Arc<Dialer>,
-        service_cidr: DualRange,
-        node_ports: RangeInclusive<u16>,
-    ) -> Self {
+    pub(crate) fn new(storage: Storage, dialer: Arc<Dialer>, service_cidr: DualRange) -> Self {
         Self {
             storage,
             admission: Arc::new(Chain::new(dialer)),
-            ranges: Arc::new(Ranges {
-                service_cidr,
-                node_ports,
-            }),
+            service_cidr: Arc::new(service_cidr),
             quota_locks: Arc::default(),
         }
     }

@@ -171,7 +171,8 @@ impl Storage {
         &self.inner.store
     }
 
-    pub(crate) fn profile(&self) -> &Profile {
+    /// Returns the choices with which the server was started.
+    pub fn profile(&self) -> &Profile {
         &self.inner.profile
     }
 

@@ -28,6 +28,7 @@ pub fn start_controllers(cluster: &Cluster) -> DropGuard {
         node_grace_seconds: 40,
         gateways: tokio::sync::watch::channel(None).1,
         has_gateway: false,
+        has_load_balancer: true,
         load_balancer_pool: None,
         has_autoscaler: true,
         system_pods: None,

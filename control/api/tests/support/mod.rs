@@ -157,7 +157,6 @@ impl Cluster {
             ],
             issuer: "https://kubernetes.default.svc.cluster.local".into(),
             service_cidr: service_cidr.parse()?,
-            node_ports: 30000..=32767,
             advertise: address,
             secrets_key: Some(dir.path().join("secrets.key")),
             join: Some(Arc::new(MockJoin)),

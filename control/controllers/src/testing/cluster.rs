@@ -8,6 +8,7 @@ use k8s_openapi::api::{
     core::v1::{Namespace, Node, Pod},
 };
 use serde_json::{Value, json};
+use skiff_protocol::ports::NodePortRange;
 use tokio::{task::JoinHandle, time::Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -25,6 +26,7 @@ pub struct Cluster {
     /// The content of `kube-root-ca.crt`.
     pub root_ca: tokio::sync::watch::Sender<String>,
     pub certificate_authority: Option<Arc<dyn crate::CertificateAuthority>>,
+    pub has_load_balancer: bool,
     /// The pool of load balancer addresses.
     pub pool: Option<crate::Pool>,
     /// Whether the Gateway API is served. It needs the namespace `kube-system`.
@@ -46,6 +48,7 @@ impl Cluster {
             clock,
             root_ca: tokio::sync::watch::Sender::new("CA".into()),
             certificate_authority: None,
+            has_load_balancer: true,
             pool: None,
             has_gateway: false,
             has_autoscaler: false,
@@ -69,6 +72,7 @@ impl Cluster {
             node_grace_seconds: 40,
             gateways,
             has_gateway: self.has_gateway,
+            has_load_balancer: self.has_load_balancer,
             load_balancer_pool: self.pool.clone(),
             has_autoscaler: self.has_autoscaler,
             system_pods: None,
@@ -79,7 +83,12 @@ impl Cluster {
         let clock = self.clock.clone();
         let token = stop.clone();
         if self.has_gateway {
-            let resolver = crate::resolve_gateways(api.clone(), self.pool.is_some(), resolved);
+            let resolver = crate::resolve_gateways(
+                api.clone(),
+                self.pool.is_some(),
+                NodePortRange::default(),
+                resolved,
+            );
             tokio::spawn(stop.clone().run_until_cancelled_owned(resolver));
         }
         let task = tokio::spawn(async move {

@@ -54,6 +54,8 @@ pub(crate) struct Gap {
     pub(crate) effect: &'static str,
     /// A clause that says what the user can do.
     pub(crate) remedy: &'static str,
+    /// Whether the gap is one of the built-in load balancer, which a cluster may have disabled.
+    pub(crate) is_of_load_balancer: bool,
     /// Further names that lack for the same reason, such as feature gates and status fields. Each item is a
     /// line in the format of the folder `verdicts`.
     #[cfg_attr(
@@ -70,6 +72,7 @@ impl Gap {
         condition: None,
         effect: "",
         remedy: "",
+        is_of_load_balancer: false,
         related: &[],
     };
 

@@ -76,6 +76,7 @@ pub(super) const GAPS: &[Gap] = &[
         }),
         effect: "skiff has no private load balancers, so every client that reaches a node could connect",
         remedy: "list the clients' networks in spec.loadBalancerSourceRanges, or use the type ClusterIP",
+        is_of_load_balancer: true,
         ..Gap::REFUSED
     },
     Gap {
@@ -101,6 +102,7 @@ pub(super) const GAPS: &[Gap] = &[
         }),
         effect: "skiff's load balancer neither ends TLS nor sends a PROXY header",
         remedy: "let the pods take the clients' connections as they are, or use an Ingress",
+        is_of_load_balancer: true,
         ..Gap::WARNED
     },
     Gap {
@@ -152,6 +154,7 @@ pub(super) const GAPS: &[Gap] = &[
         }),
         effect: "skiff assigns a requested address only from its pool",
         remedy: "make sure that the servers' --load-balancer-pool, or a kind cluster's network, has this address",
+        is_of_load_balancer: true,
         ..Gap::WARNED
     },
     Gap {

@@ -26,6 +26,8 @@ pub struct Finding {
     pub field: String,
     /// The effect and the remedy.
     pub message: String,
+    /// Whether it holds only while the cluster runs the built-in load balancer.
+    pub is_of_load_balancer: bool,
 }
 
 /// Returns the gaps that `object` uses, and that `old`, its stored version, does not use in the same way. An
@@ -62,6 +64,7 @@ pub fn find(resource: &Resource, object: &Value, old: Option<&Value>) -> Vec<Fin
             verdict: gap.verdict,
             field: path.to_string(),
             message: format!("{kind}{}; {}", gap.effect, gap.remedy),
+            is_of_load_balancer: gap.is_of_load_balancer,
         });
     });
     found

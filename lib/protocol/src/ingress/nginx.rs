@@ -17,7 +17,7 @@ const IMPLEMENTED: &str = "
     from-to-www-redirect use-regex rewrite-target x-forwarded-prefix upstream-vhost upstream-hash-by
     backend-protocol proxy-ssl-secret proxy-ssl-verify proxy-ssl-name proxy-ssl-server-name ssl-passthrough
     proxy-body-size proxy-request-buffering proxy-connect-timeout proxy-read-timeout proxy-send-timeout
-    proxy-redirect-from proxy-redirect-to
+    proxy-buffer-size proxy-redirect-from proxy-redirect-to
     whitelist-source-range allowlist-source-range denylist-source-range satisfy
     auth-type auth-secret auth-secret-type auth-realm
     auth-url auth-method auth-signin auth-signin-redirect-param auth-response-headers auth-request-redirect auth-always-set-cookie

@@ -29,3 +29,6 @@ pub const MISSING_ADDRESSES: &str = "skiff.dev/missing-pool-addresses";
 /// Annotation of a Node: the comma-separated CIDRs of its machine's addresses. It exists only while a Service
 /// has `externalIPs`, and never lists only some of them.
 pub const LOCAL_ADDRESSES: &str = "skiff.dev/local-addresses";
+/// The namespace and name of the Service that exists while the built-in load balancer is disabled. Nodes
+/// watch all Services anyway, so they see it before any load balancer that is created later.
+pub const DISABLED_MARKER: (&str, &str) = ("kube-system", "skiff-servicelb-disabled");

@@ -38,6 +38,7 @@ mod tests {
             (load_balancer::SERVED, "skiff.dev/load-balancers"),
             (load_balancer::LOWEST_PORT, "skiff.dev/lowest-port"),
             (load_balancer::LEASE_PREFIX, "load-balancer."),
+            (load_balancer::DISABLED_MARKER.1, "skiff-servicelb-disabled"),
             (local_volume::PROVISIONER, "skiff.dev/local"),
             (local_volume::NODE_LABEL, "skiff.dev/node"),
             (local_volume::FINALIZER, "skiff.dev/local-volume"),

@@ -33,7 +33,7 @@ use tracing::debug;
 use super::{
     Caller, Group, Pool, RequestBody,
     body::{Progress, Stage},
-    pool::{Key, Outcome, Sender, handshake},
+    pool::{Key, Outcome, Sender, announced_expiry, handshake},
 };
 use crate::{BackendTls, Connector, Fault, keepalive, refusal::Refusal, stats::RouteStats};
 
@@ -75,6 +75,8 @@ pub(crate) struct Call<'a> {
     pub timeouts: StageTimeouts,
     /// The timeout of one [`Self::send`]. It restarts after a hold.
     pub limit: Option<Duration>,
+    /// The limit on the head of the response.
+    pub max_head_bytes: usize,
     /// The endpoint to try first.
     pub preferred: Option<SocketAddr>,
     /// The hash that orders the backends for this request.
@@ -87,6 +89,8 @@ pub(crate) struct ResponseConnection {
     /// `None` for a connection through the successor process, which is not pooled.
     backend: Option<(Lease, Key)>,
     sender: Sender,
+    /// The time from which the backend may be about to close the connection, if it has announced one.
+    expiry: Option<Instant>,
     /// The end of [`Call::limit`].
     pub deadline: Option<Instant>,
 }
@@ -99,7 +103,7 @@ impl ResponseConnection {
     /// Returns the connection to the pool, if the response is complete.
     pub fn release(self, pool: &Pool, group: &Arc<Group>) {
         if let Some((_, key)) = self.backend {
-            pool.release(group, key, self.sender);
+            pool.release(group, key, self.sender, self.expiry);
         }
     }
 }
@@ -171,6 +175,7 @@ impl Call<'_> {
                 epoch: self.group.epoch(),
                 backend: lease.address(),
                 tls: self.tls.map(|tls| tls.id),
+                max_head_bytes: self.max_head_bytes,
             };
             if refusal != Refusal::NoBackends {
                 self.count_retry();
@@ -212,6 +217,7 @@ impl Call<'_> {
                     let held = ResponseConnection {
                         backend: Some((lease, key)),
                         sender,
+                        expiry: announced_expiry(response.headers()),
                         deadline,
                     };
                     return Ok((response, held));
@@ -264,7 +270,7 @@ impl Call<'_> {
         request: Request<RequestBody>,
     ) -> Result<(Response<Incoming>, ResponseConnection), Refusal> {
         let stream = self.through_successor(socket, Some(self.alpn())).await?;
-        let mut sender = handshake(stream, self.http2)
+        let mut sender = handshake(stream, self.http2, self.max_head_bytes)
             .await
             .map_err(|error| Refusal::BadGateway(self.fault_of(&error)))?;
         let progress = request.body().progress();
@@ -283,6 +289,7 @@ impl Call<'_> {
         let held = ResponseConnection {
             backend: None,
             sender,
+            expiry: None,
             deadline,
         };
         Ok((response, held))

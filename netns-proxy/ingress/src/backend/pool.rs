@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use http::{Request, Response};
+use http::{HeaderMap, HeaderName, Request, Response};
 use hyper::{
     body::Incoming,
     client::conn::{TrySendError, http1, http2},
@@ -22,7 +22,7 @@ use tokio::{
 use tokio_util::either::Either;
 
 use super::{Group, RequestBody, spelling::Http1Sender};
-use crate::{Reach, config::MAX_HEADER_BYTES};
+use crate::{Reach, headers};
 
 /// The limit on header fields in an HTTP/1 response. Applications set hundreds of cookies or links.
 const MAX_RESPONSE_FIELDS: usize = 1000;
@@ -37,6 +37,26 @@ const MAX_STREAMS: usize = 100;
 const STREAM_WINDOW: u32 = 256 * 1024;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
+
+/// How long before its announced end a connection is given up, so that no request crosses its close.
+const KEEP_ALIVE_MARGIN: Duration = Duration::from_secs(1);
+
+/// Returns until when a connection may be reused, if the response that has just arrived on it has
+/// `Keep-Alive: timeout=SECONDS`. The time counts from now, because a backend may have sent the whole body
+/// long before a slow client takes it.
+pub(super) fn announced_expiry(response: &HeaderMap) -> Option<Instant> {
+    let seconds: u32 = headers::tokens(response, &KEEP_ALIVE).find_map(|parameter| {
+        let (name, value) = str::from_utf8(parameter).ok()?.split_once('=')?;
+        if !name.trim_end().eq_ignore_ascii_case("timeout") {
+            return None;
+        }
+        value.trim_start().trim_matches('"').parse().ok()
+    })?;
+    let timeout = Duration::from_secs(seconds.into());
+    Instant::now().checked_add(timeout - KEEP_ALIVE_MARGIN.min(timeout / 2))
+}
 
 /// The right to send one request on a backend connection.
 pub(crate) enum Sender {
@@ -67,7 +87,7 @@ impl Sender {
 /// The connections to one backend of one group.
 struct Connections {
     group: Arc<Group>,
-    /// With the time of release; the newest is last.
+    /// With the time from which they must not be used; the newest is last.
     idle: Vec<(Http1Sender, Instant)>,
     /// With the time of last use.
     multiplexed: Vec<(Arc<http2::SendRequest<RequestBody>>, Instant)>,
@@ -108,19 +128,23 @@ pub(super) struct Key {
     pub generation: u32,
     /// The id of the TLS settings, so that no route uses a connection that another route's settings verified.
     pub tls: Option<u64>,
+    /// The limit on the heads of responses, which is fixed when a connection opens.
+    pub max_head_bytes: usize,
 }
 
 /// Only one thread uses a pool, so its lock is never contended.
 pub(crate) struct Pool {
     budget: &'static Budget,
+    max_idle: Duration,
     backends: Mutex<HashMap<Key, Connections, foldhash::fast::RandomState>>,
     filled: Notify,
 }
 
 impl Pool {
-    pub fn new(budget: &'static Budget) -> Self {
+    pub fn new(budget: &'static Budget, max_idle: Duration) -> Self {
         Self {
             budget,
+            max_idle,
             backends: Mutex::default(),
             filled: Notify::new(),
         }
@@ -134,18 +158,21 @@ impl Pool {
             return connections.take_stream(now);
         }
         let mut newest_first = std::iter::from_fn(|| connections.idle.pop());
-        let (sender, _) = newest_first.find(|(sender, _)| sender.is_ready())?;
+        let (sender, _) = newest_first.find(|(sender, expiry)| now < *expiry && sender.is_ready())?;
         Some(Sender::Http1(sender))
     }
 
-    /// Keeps an HTTP/1.1 connection if its exchange is complete and the backend left it open.
-    pub(super) fn release(&self, group: &Arc<Group>, key: Key, sender: Sender) {
+    /// Keeps an HTTP/1.1 connection if its exchange is complete and the backend left it open. `announced`
+    /// is the [`announced_expiry`] of its last response.
+    pub(super) fn release(&self, group: &Arc<Group>, key: Key, sender: Sender, announced: Option<Instant>) {
         if let Sender::Http1(sender) = sender
             && sender.is_ready()
         {
+            let latest = Instant::now() + self.max_idle;
+            let expiry = announced.map_or(latest, |announced| announced.min(latest));
             self.with_entry(group, key, |connections| {
                 if connections.idle.len() < MAX_IDLE && connections.reserve(self.budget) {
-                    connections.idle.push((sender, Instant::now()));
+                    connections.idle.push((sender, expiry));
                 }
             });
         }
@@ -162,7 +189,7 @@ impl Pool {
     where
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let sender = handshake(stream, http2).await?;
+        let sender = handshake(stream, http2, key.max_head_bytes).await?;
         let Sender::Http2(new) = &sender else {
             return Ok(sender);
         };
@@ -198,12 +225,12 @@ impl Pool {
 
     /// Closes unused connections that are old or whose backend is leaving. Has no timer while the pool is
     /// empty.
-    pub async fn sweep(&self, max_idle: Duration) -> ! {
+    pub async fn sweep(&self) -> ! {
         loop {
             if self.backends.lock().is_empty() {
                 self.filled.notified().await;
             }
-            tokio::time::sleep(SWEEP_INTERVAL.min(max_idle)).await;
+            tokio::time::sleep(SWEEP_INTERVAL.min(self.max_idle)).await;
             let now = Instant::now();
             self.backends.lock().retain(|key, connections| {
                 let Connections {
@@ -212,9 +239,9 @@ impl Pool {
                     multiplexed,
                     permits,
                 } = connections;
-                idle.retain(|(sender, since)| sender.is_ready() && now - *since < max_idle);
+                idle.retain(|(sender, expiry)| sender.is_ready() && now < *expiry);
                 multiplexed.retain(|(sender, used)| {
-                    sender.is_ready() && (Arc::strong_count(sender) > 1 || now - *used < max_idle)
+                    sender.is_ready() && (Arc::strong_count(sender) > 1 || now - *used < self.max_idle)
                 });
                 permits.truncate(idle.len() + multiplexed.len());
                 group.epoch() == key.epoch
@@ -226,7 +253,7 @@ impl Pool {
 }
 
 /// Connection errors need no handling here: hyper reports them to the requests that they affect.
-pub(super) async fn handshake<T>(stream: T, http2: bool) -> hyper::Result<Sender>
+pub(super) async fn handshake<T>(stream: T, http2: bool, max_head_bytes: usize) -> hyper::Result<Sender>
 where
     T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
@@ -234,16 +261,48 @@ where
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(STREAM_WINDOW * MAX_STREAMS as u32)
-            .max_header_list_size(MAX_HEADER_BYTES as u32)
+            .max_header_list_size(max_head_bytes as u32)
             .handshake(TokioIo::new(stream))
             .await?;
         tokio::spawn(connection);
         Ok(Sender::Http2(Arc::new(sender)))
     } else {
         let mut builder = http1::Builder::new();
+        // The size of the buffer alone is no exact limit, because one read may fill all of its capacity.
         builder
             .max_headers(MAX_RESPONSE_FIELDS)
-            .max_buf_size(MAX_HEADER_BYTES);
+            .max_header_size(max_head_bytes)
+            .max_buf_size(max_head_bytes);
         Ok(Sender::Http1(Http1Sender::handshake(&mut builder, stream).await?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_expires_shortly_before_the_announced_timeout() {
+        for (value, millis) in [
+            ("timeout=5", Some(4000)),
+            ("max=100, Timeout = \"3\"", Some(2000)),
+            ("timeout=1", Some(500)),
+            ("timeout=0", Some(0)),
+            ("max=5", None),
+            ("timeout=-1", None),
+            ("timeout=99999999999999999999", None),
+        ] {
+            let response = HeaderMap::from_iter([(KEEP_ALIVE.clone(), value.parse().unwrap())]);
+            let before = Instant::now();
+            let expiry = announced_expiry(&response);
+            let start = expiry
+                .zip(millis)
+                .map(|(expiry, millis)| expiry - Duration::from_millis(millis));
+            assert_eq!(expiry.is_some(), millis.is_some(), "{value}");
+            assert!(
+                start.is_none_or(|start| (before..=Instant::now()).contains(&start)),
+                "{value}"
+            );
+        }
     }
 }

@@ -14,6 +14,7 @@ use tokio_util::{
 use crate::{
     BackendTls, Shared, Timeouts,
     backend::{Call, Group, Pool, StageTimeouts},
+    config::MAX_HEADER_BYTES,
 };
 
 /// The state of one thread.
@@ -41,6 +42,7 @@ impl Worker {
             connect_timeout: self.timeouts().connect,
             timeouts: StageTimeouts::default(),
             limit: None,
+            max_head_bytes: MAX_HEADER_BYTES,
             preferred: None,
             hash: None,
             stats: None,
@@ -61,7 +63,7 @@ impl Threads {
         let workers = (0..proxy.config.threads.max(1)).map(|number| {
             let worker = Arc::new(Worker {
                 proxy: Arc::clone(proxy),
-                pool: Pool::new(proxy.config.budget),
+                pool: Pool::new(proxy.config.budget, proxy.config.timeouts.backend_idle),
                 http: super::http::builder(),
                 connections: TaskTracker::new(),
             });
@@ -82,7 +84,7 @@ fn start_thread(number: usize, worker: Arc<Worker>, stopped: CancellationToken) 
     let run = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => {
             let _ = started.send(Ok(runtime.handle().clone()));
-            runtime.spawn(async move { worker.pool.sweep(worker.timeouts().backend_idle).await });
+            runtime.spawn(async move { worker.pool.sweep().await });
             runtime.block_on(stopped.cancelled());
         }
         Err(error) => {

@@ -6,7 +6,10 @@ use http::{HeaderName, Method, StatusCode};
 use skiff_formats::pattern::Steps;
 
 use super::{Affinity, BackendRef, Filter, Guards, HashKey, Override, Pattern, Tenancy};
-use crate::tls::Certificate;
+use crate::{
+    config::{MAX_HEADER_BYTES, MAX_RAISED_HEADER_BYTES},
+    tls::Certificate,
+};
 
 /// The host names that a route or certificate applies to. Names are compared case-insensitively.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -186,6 +189,8 @@ pub struct Limits {
     pub body_size: Option<u64>,
     /// Whether a request body is read completely before an HTTP/1 backend gets the request.
     pub buffers_body: bool,
+    /// Raises the limit on a response's headers from 64 KiB to this many bytes, up to 256 KiB.
+    pub response_headers: Option<u64>,
     /// The timeout of one attempt to connect.
     pub connect: Option<Duration>,
     /// How long a backend may send nothing, before the headers or in the body. Replaces the proxy's response
@@ -198,6 +203,14 @@ pub struct Limits {
     pub request: Option<Duration>,
     /// The timeout of one attempt, up to the end of the response. Replaces the proxy's response timeout.
     pub attempt: Option<Duration>,
+}
+
+impl Limits {
+    /// Returns the limit on the head of a response.
+    pub(crate) fn max_head_bytes(&self) -> usize {
+        let wanted = self.response_headers.unwrap_or_default();
+        wanted.clamp(MAX_HEADER_BYTES as u64, MAX_RAISED_HEADER_BYTES as u64) as usize
+    }
 }
 
 /// The retry policy of a rule.

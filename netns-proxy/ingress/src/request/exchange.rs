@@ -93,6 +93,7 @@ impl Exchange {
             .call(&self.target.groups[index], upstream.tls.as_ref(), upstream.http2);
         Ok(Call {
             connect_timeout: super::send::finite(self.rule().limits.connect).unwrap_or(call.connect_timeout),
+            max_head_bytes: self.rule().limits.max_head_bytes(),
             preferred: endpoint,
             hash: self.hash,
             stats: Some(self.stats()),

@@ -138,3 +138,50 @@ async fn an_http2_client_that_withholds_its_window_is_dropped() {
     while soon(upstream.write_all(&block)).await.is_ok() {}
     eventually(|| fixture.report().in_flight == 0).await;
 }
+
+#[tokio::test]
+async fn the_limit_on_response_headers_holds_on_every_connection_and_a_rule_can_only_raise_it() {
+    let backend = Backend::start(async |request| {
+        let kib: usize = request.uri().path()[1..].parse().unwrap();
+        let response = http::Response::builder().header("x-tags", "a".repeat(kib << 10));
+        response.body(text("")).unwrap()
+    })
+    .await;
+    let fixture = Fixture::new(&[backend.address]);
+    // The order matters: a pooled connection must not carry one rule's limit over to the next.
+    for (asked, passes, fails) in [
+        (Some(128 << 10), 127, 129),
+        (None, 63, 65),
+        (Some(4 << 10), 63, 65),
+        (Some(u64::MAX), 255, 257),
+    ] {
+        fixture.set_rule(|rule| rule.limits.response_headers = asked);
+        for (kib, status) in [
+            (fails, 502),
+            (fails, 502),
+            (passes, 200),
+            (fails, 502),
+            (passes, 200),
+        ] {
+            let found = fixture.get("a", &format!("/{kib}")).await.0;
+            assert_eq!(found, status, "{kib} KiB with {asked:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_connection_is_not_reused_beyond_the_time_that_its_backend_has_announced() {
+    for (announced, connections) in [("timeout=0", 3), ("timeout=600", 1)] {
+        let backend = Backend::start(move |_| async move {
+            let response = http::Response::builder().header("keep-alive", announced);
+            response.body(text("")).unwrap()
+        })
+        .await;
+        let fixture = Fixture::new(&[backend.address]);
+        let mut client = fixture.client(false).await;
+        for _ in 0..3 {
+            assert_eq!(client.fetch(request("POST")).await.0, 200);
+        }
+        assert_eq!(backend.accepted(), connections, "{announced}");
+    }
+}

@@ -121,6 +121,9 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
     if let Some(timeout) = settings.response_timeout {
         config.timeouts.response_header = timeout;
     }
+    if let Some(timeout) = settings.backend_idle_timeout {
+        config.timeouts.backend_idle = timeout;
+    }
     let connector = Connector {
         dialer,
         runtime: succession::runtime(),

@@ -8,7 +8,6 @@ use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use skiff_netns_proxy::Reserved;
-use skiff_protocol::ports::NODE_PORTS;
 
 use super::claim::{Claim, Purpose, Role, object_of};
 
@@ -83,6 +82,8 @@ pub(super) type Verdict = Result<(), Refusal>;
 enum Rank {
     Own,
     ConfiguredIngress,
+    /// The Ingress serves all namespaces, so it keeps its port even within the range of node ports.
+    HeldIngress,
     HeldNodePort,
     /// The API has given the number to this Service, so whatever else has it must yield.
     NewNodePort,
@@ -99,10 +100,7 @@ fn rank(request: &Request) -> Rank {
     match (request.claim.role, request.is_held) {
         (Role::Own(_) | Role::Registry, _) => Rank::Own,
         (Role::ConfiguredIngress(_), _) => Rank::ConfiguredIngress,
-        // The switch of `skiff up --nodes` has this role for the ports that flags name too.
-        (Role::Ingress(_), true) if NODE_PORTS.contains(&request.claim.address.port()) => {
-            Rank::ConfiguredIngress
-        }
+        (Role::Ingress(_), true) => Rank::HeldIngress,
         (Role::NodePort, true) => Rank::HeldNodePort,
         (Role::NodePort, false) => Rank::NewNodePort,
         (Role::ExternalIp | Role::Spare, true) => Rank::Guest,
@@ -326,6 +324,15 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn the_ingress_keeps_its_port_against_a_node_port() {
+        let requests = [
+            request("red/a", Role::NodePort, "::", false),
+            request("ingress", Role::Ingress(Http), "::", true),
+        ];
+        assert_eq!(granted(&requests), [false, true]);
     }
 
     #[test]

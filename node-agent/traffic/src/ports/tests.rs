@@ -83,7 +83,7 @@ fn generate(namespace: &str, random: &mut StdRng) -> (String, Wish) {
     // The API gives nobody else a number that blue uses in the range of node ports. Red's objects on such
     // numbers stand for those that an earlier release admitted.
     let mut usable = PORTS.to_vec();
-    usable.retain(|port| !is_blue || !skiff_protocol::ports::NODE_PORTS.contains(port));
+    usable.retain(|port| !is_blue || !skiff_protocol::ports::NodePortRange::default().contains(*port));
     let port = *usable.choose(random).unwrap();
     let listener = |owner: String, role, address: Option<&str>| {
         (
@@ -201,8 +201,8 @@ impl Node {
                     .cache
                     .services
                     .get(owner)
-                    .filter(|known| convert::wants_node_addresses(known));
-                if convert::wants_node_addresses(&service) {
+                    .filter(|known| convert::wants_node_addresses(known, &self.cache.location));
+                if convert::wants_node_addresses(&service, &self.cache.location) {
                     service.status = known.and_then(|known| known.status.clone());
                 }
                 self.cache.services.insert(owner.to_owned(), Arc::new(service));
@@ -238,7 +238,9 @@ impl Node {
                     continue;
                 };
                 let is_shown = convert::is_shown_here(service, &self.cache.location);
-                if convert::wants_node_addresses(service) && is_shown != obstacle.is_none() {
+                if convert::wants_node_addresses(service, &self.cache.location)
+                    && is_shown != obstacle.is_none()
+                {
                     let shown = obstacle
                         .is_none()
                         .then(|| json!({"ip": self.cache.location.listed[0]}));
@@ -594,6 +596,28 @@ async fn a_node_port_displaces_whatever_an_earlier_release_let_have_its_number()
         node.restart(&mut StdRng::seed_from_u64(0)).await;
         assert_eq!(node.reached(), blues, "{owner}");
     }
+}
+
+#[tokio::test]
+async fn with_the_load_balancer_disabled_a_service_has_only_the_address_of_another_controller() {
+    let spec =
+        json!({"type": "LoadBalancer", "clusterIP": "10.96.0.5", "ports": [{"name": "9000", "port": 9000}]});
+    let wish = Wish::Service {
+        manifest: json!({"metadata": {"namespace": "blue", "name": "a"}, "spec": spec}),
+        has_endpoints: true,
+    };
+    let mut node = Node::new(false);
+    node.set("blue/a", Some(wish)).await;
+    assert_eq!(node.reached()[&(ip(NODE), 9000).into()], "blue/a");
+
+    node.cache.location.is_balancer_disabled = true;
+    let status = json!({"loadBalancer": {"ingress": [{"ip": POOL[0]}]}});
+    Arc::make_mut(node.cache.services.get_mut("blue/a").unwrap()).status =
+        serde_json::from_value(status).unwrap();
+    node.settle(None).await;
+    assert_eq!(node.ports.claimed_addresses("blue/a").len(), 1);
+    let at_its_address = [(SocketAddr::new(ip(POOL[0]), 9000), "blue/a".to_owned())];
+    assert_eq!(node.reached(), BTreeMap::from(at_its_address));
 }
 
 #[tokio::test]

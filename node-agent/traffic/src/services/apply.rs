@@ -198,7 +198,8 @@ impl AppliedState {
         } = change;
         let name = outcome.name.as_str();
         let service = outcome.service.as_deref();
-        let served = service.filter(|service| convert::wants_node_addresses(service) && obstacle.is_none());
+        let served =
+            service.filter(|service| convert::wants_node_addresses(service, location) && obstacle.is_none());
         self.balancers.set(name, served.and_then(|service| service.uid()));
         self.balancers
             .check_pool_address(context, name, service, location)

@@ -178,7 +178,7 @@ pub(super) fn release_returned(ports: &Ports, cache: &ServiceCache, name: &str) 
     };
     let allocated = node_ports(service, &cache.location)
         .into_iter()
-        .chain(assigned(service));
+        .chain(assigned(service, &cache.location));
     let allocated: HashSet<_> = allocated.collect();
     ports.retain(name, |claim| {
         !matches!(claim.role, Role::NodePort | Role::Assigned) || allocated.contains(claim)
@@ -205,11 +205,15 @@ fn at(role: Role, service: &Service, addresses: impl IntoIterator<Item = IpAddr>
 /// Returns the claims at the addresses that a controller has given to a Service. On an address of the pool,
 /// which Services may share, the controller lists the ports that each has got. A server of an earlier release
 /// lists none, and then all count.
-fn assigned(service: &Service) -> Vec<Claim> {
+fn assigned(service: &Service, location: &NodeLocation) -> Vec<Claim> {
     if convert::is_for_gateway(service) {
         return Vec::new();
     }
-    let mut claims = at(Role::Assigned, service, convert::assigned_addresses(service));
+    let mut claims = at(
+        Role::Assigned,
+        service,
+        convert::assigned_addresses(service, location),
+    );
     let listed = || {
         service
             .status
@@ -239,7 +243,9 @@ pub(crate) fn lacking_at_pool_address(cache: &ServiceCache, name: &str, ports: &
         .services
         .get(name)
         .filter(|service| convert::is_from_pool(service));
-    let claims = from_pool.into_iter().flat_map(|service| assigned(service));
+    let claims = from_pool
+        .into_iter()
+        .flat_map(|service| assigned(service, &cache.location));
     claims
         .filter(|claim| !ports.holds(name, claim) && !cache.location.host_ips.contains(&claim.address.ip()))
         .map(|claim| (claim.protocol, claim.address))
@@ -252,7 +258,7 @@ pub(crate) fn presumed(service: &Service, location: &NodeLocation) -> Vec<Claim>
     if convert::is_shown_here(service, location) {
         claims.extend(at(Role::Balancer, service, location.balancer_addresses()));
     }
-    claims.extend(assigned(service));
+    claims.extend(assigned(service, location));
     claims
 }
 
@@ -267,7 +273,7 @@ impl Claimant<'_> {
 
     /// Returns the claims that a LoadBalancer needs to get this node's address.
     fn balancer(&self) -> Vec<Claim> {
-        if !convert::wants_node_addresses(self.service) || self.proxied.services.is_empty() {
+        if !convert::wants_node_addresses(self.service, self.location) || self.proxied.services.is_empty() {
             return Vec::new();
         }
         at(Role::Balancer, self.service, self.location.balancer_addresses())
@@ -341,7 +347,7 @@ impl Claimant<'_> {
             balancer.retain(|claim| ports.holds(self.name, claim));
         }
         claims.extend(balancer);
-        claims.extend(assigned(self.service));
+        claims.extend(assigned(self.service, self.location));
         claims.extend(self.external_ips(ports));
         ports.claim(self.name, claims);
         obstacle
@@ -459,7 +465,10 @@ mod tests {
                 "spec": {"type": "LoadBalancer", "ports": [{"port": 80}, {"port": 81}, {"port": 82}]},
                 "status": {"conditions": [condition], "loadBalancer": {"ingress": [{"ip": "192.0.2.1", "ports": listed}]}},
             });
-            let claims = assigned(&serde_json::from_value(service).unwrap());
+            let claims = assigned(
+                &serde_json::from_value(service).unwrap(),
+                &NodeLocation::default(),
+            );
             Vec::from_iter(claims.iter().map(|claim| claim.address.port()))
         };
         assert_eq!(claimed(json!(null)), [80, 81, 82]);

@@ -48,7 +48,7 @@ use skiff_node_client::readiness::Obstacle;
 use skiff_pod_network::{AddressChanges, HostAddresses};
 use skiff_pod_spec::pod;
 use skiff_protocol::names::{
-    load_balancer::{EXCLUDED, SERVED},
+    load_balancer::{DISABLED_MARKER, EXCLUDED, SERVED},
     topology::ZONE,
 };
 use tokio::{
@@ -381,6 +381,14 @@ impl ServiceLoop {
                 }
                 self.dirty.insert(key);
             }
+        }
+        let (namespace, name) = DISABLED_MARKER;
+        let is_balancer_disabled = self.cache.services.contains_key(&format!("{namespace}/{name}"));
+        if is_balancer_disabled != self.cache.location.is_balancer_disabled {
+            self.relocate(NodeLocation {
+                is_balancer_disabled,
+                ..self.cache.location.clone()
+            });
         }
     }
 

@@ -20,6 +20,7 @@ nodes:
       extraArgs:
       - {name: service-account-issuer, value: "https://z.test"}
       - {name: service-account-issuer, value: "https://a.test"}
+      - {name: service-node-port-range, value: "20000+9"}
       - {name: service-account-jwks-uri, value: "https://keys.test/all"}
 CONFIG
 }
@@ -37,6 +38,7 @@ grep 'public half' messages
 create sa.key sa.pub || { cat messages; exit 1; }
 grep 'no effect' messages && exit 1
 
+kubectl create service nodeport web --tcp 80 --dry-run=server -o 'jsonpath={.spec.ports[0].nodePort}' | grep -x '2000[0-9]'
 kubectl create serviceaccount web
 old=$(kubectl create token web)
 foreign=$(kubectl create token web --audience vault)

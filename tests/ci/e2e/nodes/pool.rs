@@ -2,7 +2,10 @@
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::{Event, Service};
-use kube::{Api, api::ListParams};
+use kube::{
+    Api,
+    api::{ListParams, Patch, PatchParams},
+};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use skiff_tests::{Host, Lan, Namespace, User, eventually, web_deployment};
@@ -224,5 +227,33 @@ fn the_holder_of_a_port_gets_no_clients_of_another_namespaces_pool_address(user:
     has(&at_node(8080)?, &["HTTP/1."])?;
 
     red.kubectl("delete deployment web").succeeds()?;
-    eventually("the freed port", || has(&at_pool(9000)?, &["Hello from web"]))
+    eventually("the freed port", || has(&at_pool(9000)?, &["Hello from web"]))?;
+    another_controller_takes_over(&host, &blue)
+}
+
+/// Disables the built-in load balancer, and acts as MetalLB would for the Service `web` with the port 9001.
+fn another_controller_takes_over(host: &Host, ns: &Namespace<'_>) -> Result<()> {
+    const FOREIGN: &str = "198.51.100.50";
+    host.skiff("down").succeeds()?;
+    let mut options = host.node_options();
+    options.extend(["--unset=load-balancer-pool", "--disable=servicelb"].map(str::to_owned));
+    host.up(options).succeeds()?;
+    told(ns, "web", &format!("Removed {FIRST}"))?;
+    let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": FOREIGN}]}}});
+    let services: Api<Service> = ns.api();
+    let patch = Patch::Merge(status);
+    ns.cluster()
+        .block_on(services.patch_status("web", &PatchParams::default(), &patch))?;
+    let fetch = format!("exec deployment/web -- timeout 2 wget -q -O - {FOREIGN}:9001");
+    eventually("an answer to the pod", || {
+        has(&ns.kubectl(fetch.as_str()).succeeds()?, &["Hello from web"])
+    })?;
+    same(given(ns, "web")?, FOREIGN.to_owned())?;
+    let uid = ns
+        .kubectl("get service web -o jsonpath={.metadata.uid}")
+        .succeeds()?;
+    eventually("a node that does not offer its own address", || {
+        let nodes = host.kubectl("get nodes -o json").succeeds()?;
+        same(nodes.contains(&uid), false)
+    })
 }

@@ -195,7 +195,7 @@ fn the_first_namespace_to_claim_a_host_keeps_it(user: User) -> Result<()> {
 
 fn routes_with_an_access_rule_answer_403(user: User) -> Result<()> {
     const RULE: &str = "nginx.ingress.kubernetes.io/auth-snippet";
-    const OTHER: &str = "nginx.ingress.kubernetes.io/proxy-buffer-size";
+    const OTHER: &str = "nginx.ingress.kubernetes.io/proxy-max-temp-file-size";
     let lan = Lan::new()?;
     let host = start(&lan, user)?;
     let blue = tenant(&host, "blue")?;

@@ -22,7 +22,7 @@ use crate::{
 impl Registry {
     /// Returns the range of `--service-cidr` of a family.
     fn service_range(&self, family: &str) -> Option<IpNet> {
-        let both = self.ranges.service_cidr;
+        let both = *self.service_cidr;
         if family == "IPv6" {
             both.v6.map(IpNet::V6)
         } else {

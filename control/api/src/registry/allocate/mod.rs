@@ -136,7 +136,7 @@ impl Registry {
             return Ok(());
         }
         let owner = owner_of(new);
-        families::settle(self.ranges.service_cidr.v6.is_some(), old, new)
+        families::settle(self.service_cidr.v6.is_some(), old, new)
             .map_err(|errors| Status::invalid(resource, meta::name(new), &errors))?;
         self.allocate_addresses(resource, old, new, &owner, allocation)?;
         self.allocate_ports(resource, old, new, &owner, allocation)
@@ -192,13 +192,9 @@ impl Registry {
         let mut used = ports_of(new);
         let name = meta::name(new).to_owned();
         for port in used.difference(&held) {
-            let range = &self.ranges.node_ports;
-            let why = if !range.contains(port) {
-                format!(
-                    "provided port is not in the valid range. The range of valid ports is {}-{}",
-                    range.start(),
-                    range.end()
-                )
+            let range = self.profile().node_ports;
+            let why = if !range.contains(*port) {
+                format!("provided port is not in the valid range. The range of valid ports is {range}")
             } else if self.store().get(&port_key(*port)).is_some() {
                 "provided port is already allocated".to_owned()
             } else {
@@ -292,7 +288,7 @@ impl Registry {
     }
 
     fn free_port(&self, used: &BTreeSet<u16>) -> Result<u16, Status> {
-        let range = self.ranges.node_ports.clone();
+        let range = self.profile().node_ports.ports();
         let given_away = dynamic_ports(&range);
         let free = |port: &u16| !used.contains(port) && self.store().get(&port_key(*port)).is_none();
         let mut rng = rand::rng();

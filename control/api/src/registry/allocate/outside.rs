@@ -23,8 +23,16 @@ const MAX_PER_NAMESPACE: usize = 16;
 pub(super) const GUARD: Bytes = Bytes::from_static(b"/allocations/outside-ports");
 
 impl Registry {
-    /// Returns the outside ports of a Service, without the numbers that are its node ports too.
+    /// Returns the outside ports of a Service.
     fn outside_ports(&self, service: &Value) -> BTreeSet<u16> {
+        let mut ports = self.exposed_ports(service);
+        ports.retain(|port| self.profile().node_ports.contains(*port));
+        ports
+    }
+
+    /// Returns the numbers at which a Service listens as a load balancer or at its `externalIPs`, without
+    /// those that are its node ports too.
+    fn exposed_ports(&self, service: &Value) -> BTreeSet<u16> {
         let is_outside = kind_of(service) == "LoadBalancer" || !list(service, "spec.externalIPs").is_empty();
         if !is_outside || !wants_address(service) || !self.profile().has_additions {
             return BTreeSet::new();
@@ -33,19 +41,19 @@ impl Registry {
         list(service, "spec.ports")
             .iter()
             .filter_map(|port| u16::try_from(port["port"].as_u64()?).ok())
-            .filter(|port| self.ranges.node_ports.contains(port) && !node_ports.contains(port))
+            .filter(|port| !node_ports.contains(port))
             .collect()
     }
 
     /// Returns the numbers that are allocated to a stored Service. One that an earlier release admitted may
-    /// have outside ports that are not.
+    /// have outside ports that are not, and one from before a change of the range may hold numbers beyond it.
     pub(super) fn held_ports(&self, service: &Value) -> BTreeSet<u16> {
         let is_held = |port: &u16| {
             let record = self.store().get(&port_key(*port));
             record.is_some_and(|record| record.value == owner_of(service))
         };
         let mut held = ports_of(service);
-        held.extend(self.outside_ports(service).into_iter().filter(is_held));
+        held.extend(self.exposed_ports(service).into_iter().filter(is_held));
         held
     }
 
@@ -67,9 +75,9 @@ impl Registry {
         let refusal = |port: u16, why: &str| {
             let mut ports = list(new, "spec.ports").iter();
             let index = ports.position(|found| found["port"] == port).unwrap_or_default();
-            let (first, last) = self.ranges.node_ports.clone().into_inner();
+            let range = self.profile().node_ports;
             let detail = format!(
-                "{port}: load balancers and externalIPs share the range {first}-{last} with node ports, and \
+                "{port}: load balancers and externalIPs share the range {range} with node ports, and \
                  {why}; choose a port outside that range"
             );
             let error = invalid_value(&format!("spec.ports[{index}].port"), detail);
@@ -98,9 +106,9 @@ impl Registry {
         Ok(wanted)
     }
 
-    /// Allocates the outside ports of Services that an earlier release admitted: the first
-    /// [`MAX_PER_NAMESPACE`] of each namespace, if they are free. On the nodes, the others yield to a node
-    /// port.
+    /// Allocates the outside ports of Services that were admitted by an earlier release or under another
+    /// range: the first [`MAX_PER_NAMESPACE`] of each namespace, if they are free. On the nodes, the others
+    /// yield to a node port.
     ///
     /// # Errors
     /// 503 without quorum; 409 after a concurrent write.

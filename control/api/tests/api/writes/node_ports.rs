@@ -163,3 +163,62 @@ async fn a_new_pod_gets_no_host_port_in_the_range_of_node_ports() -> anyhow::Res
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_range_applies_to_new_ports_and_the_former_ones_stay_until_they_are_released()
+-> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let client = cluster.admin()?;
+    super::service_account(&client).await?;
+    let mut old = balancer("old", [30001]);
+    old["spec"]["ports"][0]["nodePort"] = json!(30002);
+    assert_eq!(client.post(RED, &old).await?.code, 201);
+
+    let range = "2000-2001".parse()?;
+    let second = Cluster::start_over_with(&cluster.store, |config| config.profile.node_ports = range).await?;
+    let changed = second.admin()?;
+    assert_eq!(take(&changed, 30003).await?, 422);
+    assert_eq!(take(&changed, 2000).await?, 201);
+    let any = json!({"metadata": {"name": "any"}, "spec": {"type": "NodePort", "ports": [{"port": 80}]}});
+    assert_eq!(
+        changed.post(RED, &any).await?.json()["spec"]["ports"][0]["nodePort"],
+        2001
+    );
+    for (port, code) in [(2000, 403), (30003, 201)] {
+        let container =
+            json!({"name": "a", "image": "i", "ports": [{"containerPort": 80, "hostPort": port}]});
+        let pod = json!({"metadata": {"generateName": "p-"}, "spec": {"containers": [container]}});
+        assert_eq!(changed.post(&format!("{DEFAULT}/pods"), &pod).await?.code, code);
+    }
+
+    let path = format!("{RED}/old");
+    let label = json!({"metadata": {"labels": {"a": "b"}}});
+    assert_eq!(take(&client, 30002).await?, 422);
+    let labelled = changed.patch(&path, MERGE, &label).await?.json();
+    assert_eq!(labelled["spec"]["ports"][0]["nodePort"], 30002);
+    changed.delete(&path, &json!({})).await?;
+    for number in [30001, 30002] {
+        assert_eq!(take(&client, number).await?, 201, "{number}");
+    }
+    second.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_limits_of_the_built_in_load_balancer_end_when_it_is_disabled() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let client = cluster.admin()?;
+    let mut private = balancer("private", [80]);
+    private["metadata"]["annotations"] = json!({"networking.gke.io/load-balancer-type": "Internal"});
+    private["spec"]["loadBalancerIP"] = json!("192.0.2.1");
+    assert_refused(&client.post(RED, &private).await?, "no private load balancers");
+
+    let (namespace, name) = skiff_protocol::names::load_balancer::DISABLED_MARKER;
+    let marker = json!({"metadata": {"name": name}, "spec": {"clusterIP": "None"}});
+    let path = format!("/api/v1/namespaces/{namespace}/services");
+    assert_eq!(client.post(&path, &marker).await?.code, 201);
+    let answer = client.post(RED, &private).await?;
+    assert_eq!((answer.code, &*answer.warnings()), (201, ""));
+    cluster.stop().await;
+    Ok(())
+}

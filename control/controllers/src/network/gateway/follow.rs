@@ -6,6 +6,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use futures::{FutureExt as _, StreamExt as _, stream};
 use jiff::Timestamp;
 use skiff_gateway::{Kind, Resolution, Resolver};
+use skiff_protocol::ports::NodePortRange;
 use tokio::sync::watch;
 
 use super::{decode, installed_kinds, resource};
@@ -24,7 +25,7 @@ type Output = watch::Sender<Option<Arc<Resolution>>>;
 
 /// Publishes the resolution of the Gateway API's objects until the future is dropped. Watches nothing while
 /// the CRDs are absent.
-pub async fn resolve_gateways(api: Arc<dyn Api>, has_pool: bool, output: Output) {
+pub async fn resolve_gateways(api: Arc<dyn Api>, has_pool: bool, node_ports: NodePortRange, output: Output) {
     // A member that is still catching up must not tell nodes that their routes are gone.
     while api
         .get(resource(Kind::Namespace), "", "kube-system")
@@ -38,7 +39,7 @@ pub async fn resolve_gateways(api: Arc<dyn Api>, has_pool: bool, output: Output)
         let kinds = installed_kinds(&*api);
         let changed =
             async { while kind_changes.next().await.is_some() && installed_kinds(&*api) == kinds {} };
-        let resolver = Resolver::new(has_pool, output.borrow().as_deref());
+        let resolver = Resolver::new(has_pool, output.borrow().as_deref()).with_node_ports(node_ports);
         tokio::select! {
             () = changed => {}
             () = follow(&api, &kinds, resolver, &output) => {}

@@ -10,8 +10,12 @@
 //! The pool of a kind cluster is served by its switch. There the controller also leaves a Service without a
 //! class to another one that writes its status (`yielding`).
 //!
+//! With `--disable servicelb` it takes its addresses back, and then leaves all Services to other controllers
+//! (`disabled`).
+//!
 //! The controller also reports the `externalIPs` that no node has, for Services of every type.
 
+mod disabled;
 #[cfg(test)]
 mod histories;
 mod missing;
@@ -40,7 +44,10 @@ use skiff_protocol::names::{
 };
 use skiff_resources::gaps::{self, Verdict};
 
-use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Severity, Wait, Worker};
+use crate::{
+    Config,
+    machinery::{self, Client, Key, Object, Outcome, Queue, Severity, Wait, Worker},
+};
 pub use pool::{Network, Pool, PoolError, Refusal, address as pool_address};
 use sharing::Tenure;
 use status::{has_condition, set_conditions, set_ingress};
@@ -48,6 +55,7 @@ use status::{has_condition, set_conditions, set_ingress};
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
+    is_enabled: bool,
     pool: Option<Pool>,
     choices: Mutex<Choices>,
 }
@@ -63,7 +71,11 @@ struct Choices {
 
 impl machinery::Controller for Controller {
     async fn run(&self, worker: &Worker) {
-        let all = || self.client.caches.services.keys();
+        let all = || {
+            let mut keys = self.client.caches.services.keys();
+            keys.push(disabled::marker_key());
+            keys
+        };
         let reconcile = |key| async move {
             let outcome = self.reconcile(&key).await;
             self.end_choice(&key);
@@ -74,7 +86,8 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    pub fn new(client: Client, pool: Option<Pool>) -> Self {
+    pub fn new(client: Client, config: &Config) -> Self {
+        let pool = config.load_balancer_pool.clone();
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         let caches = &client.caches;
         let q = queue.clone();
@@ -84,6 +97,9 @@ impl Controller {
         let dependents: Arc<Mutex<BTreeSet<Key>>> = Arc::default();
         let keys = dependents.clone();
         caches.listen::<Service>(move |caches, old, new| {
+            if new.or(old).is_some_and(|service| disabled::is_marker(service)) {
+                q.add(disabled::marker_key());
+            }
             let ours = |service: &&Arc<Service>| is_ours(service);
             let followed = |service: &&Arc<Service>| is_followed(service);
             if let Some(service) = new.filter(followed).or(old.filter(followed)) {
@@ -157,18 +173,22 @@ impl Controller {
         Self {
             client,
             queue,
+            is_enabled: config.has_load_balancer,
             pool,
             choices: Mutex::default(),
         }
     }
 
     async fn reconcile(&self, key: &Key) -> Outcome {
+        if *key == disabled::marker_key() {
+            return disabled::reconcile_marker(&self.client, self.is_enabled).await;
+        }
         let caches = &self.client.caches;
         let Some(service) = caches.services.get_key(key) else {
             return Ok(None);
         };
         let holds_pool_address = self.pool.is_some() && pool::address(&service).is_some();
-        if service.is_terminating() && !holds_pool_address || !is_followed(&service) {
+        if self.is_enabled && service.is_terminating() && !holds_pool_address || !is_followed(&service) {
             return Ok(None);
         }
         let now = self.client.time();
@@ -178,6 +198,7 @@ impl Controller {
         match &self.pool {
             // If the Service was a LoadBalancer, the API server cleared its address when the type changed.
             _ if !is_ours(&service) => {}
+            _ if !self.is_enabled => wait = disabled::withdraw(&self.client, &service, &mut status),
             Some(pool) if let Some(network) = pool.network() => {
                 if yielding::is_managed_elsewhere(&service, network) {
                     findings.push(status::managed_elsewhere(&service, &now));
@@ -220,7 +241,9 @@ impl Controller {
             }
         }
         self.client.note_wait(&self.queue, key, &*service, wait);
-        self.report_ignored_restriction(&service);
+        if self.is_enabled {
+            self.report_ignored_restriction(&service);
+        }
         if let Some(address) = missing::external_ip(&service, || caches.nodes.all()) {
             status::add_missing_external_ip(&mut findings, &service, address, &now);
         }

@@ -106,6 +106,11 @@ pub(super) fn assigned_message(address: Ipv4Addr) -> String {
     format!("Assigned address {address}")
 }
 
+/// Whether this controller has given a Service this address of the pool.
+pub(super) fn is_assigned(service: &Service, address: Ipv4Addr) -> bool {
+    stored(service, FROM_POOL, "True").is_some_and(|known| known.message == assigned_message(address))
+}
+
 /// Returns the finding that another controller has taken a Service over.
 pub(super) fn managed_elsewhere(service: &Service, now: &Time) -> Finding {
     let message = "Another controller manages the address".to_owned();

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use k8s_openapi::{api::core::v1::Event, apimachinery::pkg::apis::meta::v1::Time};
+use k8s_openapi::{
+    api::core::v1::{Event, Namespace},
+    apimachinery::pkg::apis::meta::v1::Time,
+};
 use serde_json::{Value, json};
 
 use super::*;
@@ -150,4 +153,53 @@ async fn the_status_lists_the_ports_of_a_pool_address_and_marks_a_refused_one() 
     assert!(ports[0]["port"] == 80 && ports[0]["error"].is_string(), "{ports}");
     assert_eq!(ports[1], json!({"port": 81, "protocol": "TCP"}));
     assert_eq!(events(&cluster, "second", "PortNotAllocated").len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disabled_load_balancer_takes_its_addresses_back_and_leaves_those_of_others() {
+    const NODE: &str = "192.0.2.1";
+    for (pool, own) in [(None, NODE), (Some("192.0.2.9"), "192.0.2.9")] {
+        let mut cluster = Cluster::new();
+        cluster
+            .api
+            .put::<Namespace>(json!({"metadata": {"name": "kube-system"}}));
+        cluster.pool = pool.map(|pool| pool.parse().unwrap());
+        cluster.node("one", "1");
+        cluster.api.change::<Node>("", "one", |node| {
+            node["status"]["addresses"] = json!([{"type": "InternalIP", "address": NODE}]);
+        });
+        put(&cluster, "web", json!({"type": "LoadBalancer"}));
+        let shown = |cluster: &Cluster| {
+            let service: Service = cluster.api.one("default", "web").unwrap();
+            let has_marker = cluster.api.all::<Service>().iter().any(disabled::is_marker);
+            (pool::address(&service), has_condition(&service), has_marker)
+        };
+        let enabled = (own.parse().ok(), pool.is_some(), false);
+        cluster.start();
+        cluster.settle(LIMIT).await;
+        assert_eq!(shown(&cluster), enabled);
+
+        cluster.has_load_balancer = false;
+        cluster.restart().await;
+        cluster.settle(LIMIT).await;
+        assert_eq!(shown(&cluster), (None, false, true));
+        assert_eq!(events(&cluster, "web", "AddressReleased").len(), 1);
+        let is_reported = |_: &MemoryApi| !events(&cluster, "web", "LoadBalancerDisabled").is_empty();
+        cluster.until("the wait is reported", LIMIT, is_reported).await;
+        let waits = events(&cluster, "web", "LoadBalancerDisabled");
+        assert_eq!(waits[0].type_.as_deref(), Some("Warning"));
+
+        // Another controller may choose the very address that was removed.
+        cluster.api.change::<Service>("default", "web", |service| {
+            service["status"]["loadBalancer"] = json!({"ingress": [{"ip": own}]});
+        });
+        cluster.restart().await;
+        cluster.settle(LIMIT).await;
+        assert_eq!(shown(&cluster), (own.parse().ok(), false, true));
+
+        cluster.has_load_balancer = true;
+        cluster.restart().await;
+        cluster.settle(LIMIT).await;
+        assert_eq!(shown(&cluster), enabled);
+    }
 }

@@ -17,8 +17,8 @@ pub(super) const REASON: &str = "ManagedElsewhere";
 /// Whether another controller has set or removed the address of a Service.
 pub(super) fn is_managed_elsewhere(service: &Service, network: &Network) -> bool {
     let address = pool::address(service);
-    if let Some(assigned) = status::stored(service, FROM_POOL, "True") {
-        return address.is_none_or(|address| assigned.message != status::assigned_message(address));
+    if status::stored(service, FROM_POOL, "True").is_some() {
+        return address.is_none_or(|address| !status::is_assigned(service, address));
     }
     // Release 0.5.0 showed the real addresses of the nodes.
     let is_of_node = |address: Ipv4Addr| network.nodes.contains(&address);

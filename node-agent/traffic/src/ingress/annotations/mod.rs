@@ -88,6 +88,7 @@ impl Settings {
             is_passthrough: reader.is_on("ssl-passthrough"),
             limits: Limits {
                 body_size: reader.get("proxy-body-size", size),
+                response_headers: reader.get("proxy-buffer-size", size),
                 connect: reader.get("proxy-connect-timeout", seconds),
                 read: reader.get("proxy-read-timeout", seconds),
                 send: reader.get("proxy-send-timeout", seconds),

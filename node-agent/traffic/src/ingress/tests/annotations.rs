@@ -78,6 +78,7 @@ fn a_header_value_need_not_be_ascii() {
 fn other_invalid_values_are_ignored_with_an_event() {
     for words in [
         "proxy-body-size=8MB",
+        "proxy-buffer-size=large",
         "proxy-read-timeout=-1",
         "limit-rps=many",
         "ssl-redirect=yes",
@@ -161,6 +162,16 @@ fn only_a_class_that_asks_gets_the_defaults_of_ingress_nginx() {
         );
     }
     assert_eq!(alone("ssl-redirect=true rewrite-target=/").table, alone("").table);
+}
+
+#[test]
+fn the_buffer_size_reaches_the_rule_in_every_class() {
+    for class in ["skiff", "nginx"] {
+        let mut spec = site("a.test", "/");
+        spec["ingressClassName"] = json!(class);
+        let plan = plan(&[with("a/site", 2020, "proxy-buffer-size=128k", spec)], &[]);
+        assert_eq!(plan.table.routes[0].rule.limits.response_headers, Some(128 << 10));
+    }
 }
 
 #[test]

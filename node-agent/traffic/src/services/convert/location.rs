@@ -19,6 +19,8 @@ pub(crate) struct NodeLocation {
     pub balances_localhost: bool,
     /// Whether the node is excluded from load balancers.
     pub is_excluded: bool,
+    /// Whether the cluster leaves the load balancers without a class to another controller too.
+    pub is_balancer_disabled: bool,
     /// The node's local address in each family, the primary one first.
     pub host_ips: Vec<IpAddr>,
     /// The addresses in the Node's status. They include the one that the node publishes, which its machine

@@ -211,7 +211,7 @@ pub(crate) fn service(
             clients: None,
         });
     }
-    let has_node_addresses = wants_node_addresses(service) && !listeners.is_empty();
+    let has_node_addresses = wants_node_addresses(service, location) && !listeners.is_empty();
     if let Some(localhost) = location
         .localhost()
         .filter(|ip| has_node_addresses && !listeners.contains(ip))

@@ -93,7 +93,7 @@ pub(crate) fn has_external_addresses(service: &Service) -> bool {
 
 /// Whether a load balancer shows an address of this node.
 pub(crate) fn is_shown_here(service: &Service, location: &NodeLocation) -> bool {
-    wants_node_addresses(service) && balancer_addresses(service).any(|ip| location.is_known_as(ip))
+    wants_node_addresses(service, location) && balancer_addresses(service).any(|ip| location.is_known_as(ip))
 }
 
 /// Returns the addresses in a load balancer's status, and the local addresses that stand for this node's
@@ -113,14 +113,15 @@ pub(crate) fn without_repeats(addresses: impl IntoIterator<Item = IpAddr>) -> Ve
     addresses.into_iter().filter(|ip| seen.insert(*ip)).collect()
 }
 
-/// Returns the addresses that a controller has given to this Service in particular, from the pool or for a
-/// `loadBalancerClass`.
-pub(crate) fn assigned_addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
-    let has_class = service
-        .spec
-        .as_ref()
-        .is_some_and(|spec| spec.load_balancer_class.is_some());
-    let is_assigned = has_class || is_from_pool(service);
+/// Whether a load balancer belongs to another controller than the built-in one.
+fn is_foreign(service: &Service, location: &NodeLocation) -> bool {
+    let has_class = |spec: &ServiceSpec| spec.load_balancer_class.is_some();
+    location.is_balancer_disabled || service.spec.as_ref().is_some_and(has_class)
+}
+
+/// Returns the addresses that this Service in particular has got, from the pool or from another controller.
+pub(crate) fn assigned_addresses(service: &Service, location: &NodeLocation) -> impl Iterator<Item = IpAddr> {
+    let is_assigned = is_foreign(service, location) || is_from_pool(service);
     balancer_addresses(service).filter(move |_| is_assigned)
 }
 
@@ -137,10 +138,9 @@ pub(crate) fn balancer_addresses(service: &Service) -> impl Iterator<Item = IpAd
 }
 
 /// Whether the controller may give this Service the addresses of nodes.
-pub(crate) fn wants_node_addresses(service: &Service) -> bool {
-    let is_ours = service.spec.as_ref().is_some_and(|spec| {
-        spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none()
-    });
+pub(crate) fn wants_node_addresses(service: &Service, location: &NodeLocation) -> bool {
+    let kind = service.spec.as_ref().and_then(|spec| spec.type_.as_deref());
+    let is_ours = kind == Some("LoadBalancer") && !is_foreign(service, location);
     // With a pool, a Service that has been refused an address gets none of the nodes either.
     is_ours && !is_for_gateway(service) && pool_condition(service).is_none()
 }

@@ -30,7 +30,7 @@ const ANNOTATIONS: [&str; 26] = [
     "proxy-redirect-from=http://$host/ proxy-redirect-to=/",
     "backend-protocol=HTTP|HTTPS|GRPC proxy-ssl-secret=users proxy-ssl-verify=off proxy-ssl-name=a proxy-ssl-server-name=on",
     "ssl-passthrough=true",
-    "proxy-body-size=1k proxy-connect-timeout=30 proxy-read-timeout=30 proxy-send-timeout=30 proxy-request-buffering=on",
+    "proxy-body-size=1k proxy-buffer-size=128k proxy-connect-timeout=30 proxy-read-timeout=30 proxy-send-timeout=30 proxy-request-buffering=on",
     "whitelist-source-range=10.0.0.0/8|127.0.0.1|office",
     "allowlist-source-range=10.0.0.0/8 satisfy=any|all",
     "denylist-source-range=127.0.0.0/8|10.0.0.0/8",
