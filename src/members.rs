@@ -20,7 +20,7 @@ use crate::{
     settings::{FixedSettings, ServerArgs},
 };
 
-pub const PATH: &str = "/skiff/v1/members";
+pub const PATH: &str = skiff_control::members::MEMBERS_PATH;
 
 /// Registers this server through an existing member, and saves the response. Can be retried after a kill at
 /// any point, because the cluster identifies this server by its key. The cluster's keys are renamed into
@@ -85,24 +85,31 @@ pub async fn ask(client: &Client) -> Result<Value> {
     client.request(request).await.context("list the members")
 }
 
-/// Removes a member, and says so.
+/// Removes a member of this machine's cluster, and says so.
 pub fn remove(paths: &Paths, id: u64) -> Result<()> {
-    send(paths, Request::delete(format!("{PATH}/{id}")).body(Vec::new())?)?;
+    executor::local_runtime()?.block_on(async { remove_through(&kubeconfig::client(paths).await?, id).await })
+}
+
+/// Removes a member, and says so.
+pub async fn remove_through(client: &Client, id: u64) -> Result<()> {
+    send_through(client, Request::delete(format!("{PATH}/{id}")).body(Vec::new())?).await?;
     crate::output::say!("removed member {id}");
     Ok(())
 }
 
-/// Sends a request as the administrator. An error of the API is reduced to its message.
+/// Sends a request as the administrator of this machine's cluster.
 pub fn send(paths: &Paths, request: Request<Vec<u8>>) -> Result<Value> {
-    executor::local_runtime()?.block_on(async {
-        let client = kubeconfig::client(paths).await?;
-        let answer: Result<Value, kube::Error> = client.request(request).await;
-        answer.map_err(|error| match error {
-            kube::Error::Api(answer) => {
-                crate::output::note_program(&answer.message);
-                anyhow::anyhow!("{}", answer.message)
-            }
-            other => other.into(),
-        })
+    executor::local_runtime()?
+        .block_on(async { send_through(&kubeconfig::client(paths).await?, request).await })
+}
+
+/// Sends a request. An error of the API is reduced to its message.
+async fn send_through(client: &Client, request: Request<Vec<u8>>) -> Result<Value> {
+    client.request(request).await.map_err(|error| match error {
+        kube::Error::Api(answer) => {
+            crate::output::note_program(&answer.message);
+            anyhow::anyhow!("{}", answer.message)
+        }
+        other => other.into(),
     })
 }

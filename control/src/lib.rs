@@ -29,8 +29,8 @@ pub use certificate_names::FindLocalNames;
 pub use role::{FindLocalNode, LocalNode};
 pub use skiff_acme as acme;
 pub use skiff_api::{
-    Component, DualRange, Issuer, Registry, SigningKey, audit, confirmation, first_version_with_gate,
-    is_restricted_node_label, oidc, resources_of, set_commit,
+    Component, DualRange, Issuer, Registry, SigningKey, Status, administration, audit, confirmation,
+    first_version_with_gate, is_restricted_node_label, oidc, resources_of, set_commit,
 };
 pub use skiff_controllers::{Pool, PoolNetwork, pod_ranges};
 pub use skiff_resources::validate::names::{dns1123_label, label_value, qualified_name};

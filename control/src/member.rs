@@ -94,6 +94,8 @@ pub struct Config {
     pub host: String,
     /// Finds the node on this machine, which gets the control-plane role.
     pub local_node: crate::FindLocalNode,
+    /// Answers the requests that need this machine's files.
+    pub administration: Option<Arc<dyn crate::administration::Administration>>,
     /// The cluster's keys.
     pub pki: Arc<Pki>,
 }
@@ -152,6 +154,7 @@ pub async fn start(mut config: Config) -> Result<Member> {
         secrets_key: Some(pki.dir().join("secrets.key")),
         join: Some(Arc::new(signer)),
         members: Some(membership.clone()),
+        administration: config.administration,
         audit: config.audit,
         oidc: config.oidc,
         disabled: config.disabled.clone(),
@@ -585,6 +588,7 @@ mod tests {
             replaced_states: data.join("server.old"),
             host: "here".into(),
             local_node: Box::new(|| None),
+            administration: None,
             pki: Arc::new(Pki::open(&data.join("pki"))?),
         })
         .await

@@ -70,14 +70,9 @@ pub struct SavedVolume {
 }
 
 impl Manifest {
-    /// Encodes the manifest. Call this after taking the snapshot: a rotation keeps former keys, so later keys
-    /// still open the snapshot.
-    pub fn encode(
-        paths: &Paths,
-        cluster: FixedSettings,
-        pki: &Pki,
-        volumes: &[SavedVolume],
-    ) -> Result<String> {
+    /// Encodes a manifest without volumes. Call this after taking the snapshot: a rotation keeps former keys,
+    /// so later keys still open the snapshot.
+    pub fn encode(paths: &Paths, cluster: FixedSettings, pki: &Pki) -> Result<String> {
         // Of several nodes on one machine, the first has the record.
         let first = topology::cluster_of(&paths.data).map(|data| Paths::new(data.into(), paths.run.clone()));
         // A backup without the settings is better than none, and its restore says that it lacks them.
@@ -89,9 +84,21 @@ impl Manifest {
             cluster,
             keys: pki.keys()?,
             settings: record.ok().map(|record| record.settings),
-            volumes: volumes.to_vec(),
+            volumes: Vec::new(),
             is_kind: topology::is_of_kind(paths)?,
         }))
+    }
+
+    /// Adds volumes to a server's encoded manifest. Fields that this release does not know are kept.
+    pub fn add_volumes(mut manifest: serde_json::Value, volumes: &[SavedVolume]) -> Result<String> {
+        ensure!(
+            manifest["version"] == FORMAT.version,
+            "the server writes backups of format {}, and this program of format {}: use the server's release of skiff",
+            manifest["version"],
+            FORMAT.version
+        );
+        manifest["volumes"] = serde_json::to_value(volumes)?;
+        Ok(manifest.to_string())
     }
 }
 
@@ -221,7 +228,8 @@ mod tests {
             info: Info::default(),
         });
         let exports = [vec![b'a'; parts::PART_BYTES as usize + 1], vec![b'b'; 700]];
-        let manifest = Manifest::encode(&paths, FixedSettings::default(), &pki, &volumes).unwrap();
+        let manifest = Manifest::encode(&paths, FixedSettings::default(), &pki).unwrap();
+        let manifest = Manifest::add_volumes(serde_json::from_str(&manifest).unwrap(), &volumes).unwrap();
         let append = |archive: &mut Builder<'_>| {
             let mut all = volumes.iter().zip(&exports);
             all.try_for_each(|(volume, export)| {
@@ -248,6 +256,14 @@ mod tests {
         };
         read_volumes(&file[..], &manifest.volumes, collect).unwrap();
         assert!(read == exports);
+    }
+
+    #[test]
+    fn a_manifest_keeps_unknown_fields_and_is_refused_in_another_format() {
+        let add =
+            |version: u32| Manifest::add_volumes(serde_json::json!({"version": version, "later": 7}), &[]);
+        assert!(add(FORMAT.version).unwrap().contains(r#""later":7"#));
+        assert!(add(FORMAT.version + 1).is_err());
     }
 
     #[test]

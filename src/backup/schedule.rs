@@ -188,7 +188,7 @@ impl Schedule {
         let snapshot = store.snapshot();
         let cluster = FixedSettings::read(&self.paths.data)?.context("cluster.json is missing")?;
         let stage = pki.stage();
-        let manifest = Manifest::encode(&self.paths, cluster, pki, &[])?;
+        let manifest = Manifest::encode(&self.paths, cluster, pki)?;
         let encryptor = encryption::to_recipients(&self.recipients, "--backup-recipient")?;
         // A tar header needs the size. Encoding twice avoids a copy in memory or on disk.
         let mut counter = ByteCounter(0);

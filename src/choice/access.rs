@@ -7,7 +7,10 @@ use kube::{Config, config::Kubeconfig};
 use tokio::time::timeout;
 
 use super::{Choice, KubeconfigUse};
-use crate::kubeconfig;
+use crate::{
+    kubeconfig::{self, Servers},
+    paths::Paths,
+};
 
 /// The probe's timeout is short, because the user's current context may be any cluster, even one on a machine
 /// that is off.
@@ -23,6 +26,9 @@ pub enum Client {
     Volumes,
     /// The commands on images act as the administrator on a server, whose store they change too.
     Images,
+    /// The commands that administer a cluster act as the administrator on a server. Without a cluster on this
+    /// machine they ignore `~/.kube/config`, so that `skiff status` still says that none runs here.
+    Administration,
 }
 
 impl Choice {
@@ -35,7 +41,7 @@ impl Choice {
                 return Kubeconfig::read_from(file).with_context(|| format!("read {file:?}"));
             }
             _ if context.is_some() || self.remote.is_some() => true,
-            (_, Client::Images) => false,
+            (_, Client::Images | Client::Administration) => false,
             (KubeconfigUse::Followed, _) => true,
             (KubeconfigUse::Overruled, Client::Diagnosis) => !paths.is_server() && paths.name().is_none(),
             (_, Client::Diagnosis) => paths.name().is_none(),
@@ -56,13 +62,26 @@ impl Choice {
         self.kubeconfig_of_kubectl().await
     }
 
-    /// Returns the client settings of [`Self::kubeconfig`]'s current context.
-    pub async fn config(&self, client: Client) -> Result<Config> {
-        if client == Client::Images && !self.is_api_only() && self.paths.is_server() {
+    /// Returns the servers of [`Self::kubeconfig`]'s current context.
+    pub async fn servers(&self, client: Client) -> Result<Servers> {
+        let is_own = match client {
             // This machine's own server comes first, because it has the images that the command has stored.
-            return kubeconfig::admin_config(&self.paths).await;
+            Client::Images => !self.is_api_only() && self.paths.is_server(),
+            Client::Administration => self.server_paths().is_some(),
+            Client::Diagnosis | Client::Volumes => false,
+        };
+        if is_own {
+            return kubeconfig::own_servers(&self.paths).await;
         }
-        kubeconfig::current_config(&self.kubeconfig(client, None).await?).await
+        let file = self.kubeconfig(client, None).await?;
+        let context = file.current_context.as_ref();
+        Servers::of(&file, context.context("the kubeconfig has no current context")?).await
+    }
+
+    /// Returns the directories in which a command that administers the cluster may look for its server.
+    /// Returns `None` if the command must use the API of a kubeconfig.
+    pub fn server_paths(&self) -> Option<&Paths> {
+        (!self.is_api_only() && !self.paths.is_node_only()).then_some(&self.paths)
     }
 
     /// Returns a command that runs kubectl on the chosen cluster. A kubeconfig of the user stays as it is,

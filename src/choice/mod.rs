@@ -62,6 +62,16 @@ pub enum Reach {
     Directories,
     /// The command needs only the API, so the cluster may be on another machine.
     Api,
+    /// The command administers a cluster. It uses the directories of one on this machine, and only the API of
+    /// any other.
+    Either,
+}
+
+impl Reach {
+    /// Whether the command can act on a cluster that has no directories here.
+    fn allows_remote(self) -> bool {
+        matches!(self, Self::Api | Self::Either)
+    }
 }
 
 /// The harm that a command would do to the wrong cluster.
@@ -94,6 +104,8 @@ pub struct Choice {
     pub paths: Paths,
     /// The address of a cluster on another machine.
     remote: Option<String>,
+    /// Whether `paths` are known to be the directories of the chosen cluster.
+    pub has_paths: bool,
     kubeconfig_use: KubeconfigUse,
     /// Whether the user has given a name or a data directory in any way.
     has_selector: bool,
@@ -127,6 +139,7 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
     let agrees =
         matches!(&lead, Some(KubeconfigTarget::Local(found)) if paths::is_same(&found.data, &selected.data));
     let elsewhere = lead.filter(|_| !agrees);
+    let has_dirs = agrees || matches!(elsewhere, Some(KubeconfigTarget::Local(_)));
     let exists = selected.has_cluster();
 
     if effect == Effect::Destroys {
@@ -136,12 +149,15 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
     let follows = match &selectors.kubeconfig {
         Some(file) => {
             ensure!(reach != Reach::Machine, "this command takes no --kubeconfig");
-            let has_dirs = agrees || matches!(elsewhere, Some(KubeconfigTarget::Local(_)));
             ensure!(
-                has_dirs || reach == Reach::Api,
+                has_dirs || reach.allows_remote(),
                 "{file:?} does not lead to a cluster of this user on this machine, which this command needs"
             );
-            let is_disputed = reach != Reach::Api || (effect == Effect::Destroys && exists);
+            let is_disputed = match reach {
+                Reach::Api => effect == Effect::Destroys && exists,
+                Reach::Either => exists,
+                _ => true,
+            };
             if let Some(lead) = elsewhere.as_ref().filter(|_| selectors.is_typed() && is_disputed) {
                 bail!(
                     "--kubeconfig leads to {}, but the other flags select {}: leave out one of them",
@@ -159,7 +175,7 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
     let kubeconfig_use = match (&selectors.kubeconfig, &elsewhere) {
         // The flag has only selected the directories, and the next command may find another context in that
         // file.
-        (Some(_), _) if reach != Reach::Api => KubeconfigUse::Overruled,
+        (Some(_), _) if !reach.allows_remote() => KubeconfigUse::Overruled,
         (Some(file), _) => KubeconfigUse::Flag(file.clone()),
         (None, Some(_)) if follows => KubeconfigUse::Followed,
         (None, Some(_)) => KubeconfigUse::Overruled,
@@ -190,6 +206,7 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
         };
     Ok(Choice {
         is_implied: is_base_implied && (paths.name().is_some() || !is_led_away),
+        has_paths: remote.is_none() && (has_dirs || selectors.kubeconfig.is_none()),
         has_selector: selectors.data_dir.is_some() || name.is_some(),
         paths,
         remote,
@@ -248,14 +265,16 @@ fn follows_ambient(
         && match reach {
             Reach::Exports => is_local && !exists,
             Reach::Directories => is_local,
+            Reach::Either => true,
             // A machine without a cluster is only a client, for which `access` reads the kubeconfigs as
             // kubectl does.
             _ => is_local || exists,
         };
-    if effect == Effect::Destroys && (exists || (reach != Reach::Api && (may_follow || has_data(selected)))) {
+    let is_api_only = reach == Reach::Api || (reach == Reach::Either && !is_local && may_follow);
+    if effect == Effect::Destroys && (exists || (!is_api_only && (may_follow || has_data(selected)))) {
         let flags = match lead {
             KubeconfigTarget::Local(found) => format!("{} or {}", flags(found, base), flags(selected, base)),
-            KubeconfigTarget::Remote(_) if reach == Reach::Api => {
+            KubeconfigTarget::Remote(_) if reach.allows_remote() => {
                 format!("--kubeconfig or {}", flags(selected, base))
             }
             KubeconfigTarget::Remote(_) => flags(selected, base),

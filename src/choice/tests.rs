@@ -104,6 +104,13 @@ fn commands_follow_kubeconfig_to_a_cluster_of_skiff_unless_they_start_or_destroy
         (&both, "remote", Api, Changes, "remote"),
         (&both, "remote", Directories, Reads, "unnamed"),
         (&both, "remote", Directories, Destroys, "refused"),
+        (&both, "shop", Either, Reads, "shop"),
+        (&both, "remote", Either, Reads, "remote"),
+        (&both, "remote", Either, Destroys, "refused"),
+        (&both, "foreign", Either, Reads, "unnamed"),
+        (&only_named, "remote", Either, Reads, "remote"),
+        (&only_named, "remote", Either, Destroys, "remote"),
+        (&only_named, "shop", Either, Destroys, "refused"),
         (&only_named, "shop", Exports, Reads, "shop"),
         (&only_named, "shop", Api, Destroys, "shop"),
         (&only_named, "shop", Directories, Destroys, "refused"),
@@ -124,7 +131,7 @@ fn flags_always_win_and_no_command_destroys_or_changes_a_cluster_unannounced() {
         given("blog", Source::Environment),
     ];
     let sources = [Source::File, Source::Environment, Source::Flag];
-    let commands = [Starts, Exports, Directories, Api]
+    let commands = [Starts, Exports, Directories, Api, Either]
         .map(|reach| [Reads, Changes, Destroys].map(|effect| (reach, effect)));
     for ambient in [
         "shop", "blog", "unnamed", "remote", "foreign", "broken", "missing",
@@ -239,6 +246,8 @@ fn the_flag_kubeconfig_chooses_any_cluster_that_the_command_can_act_on() {
     for file in ["remote", "foreign", "missing"] {
         assert_eq!(outcome(&with(file), Directories, Reads), "refused", "{file}");
         assert!(choose(&with(file), Api, Reads).unwrap().is_api_only(), "{file}");
+        let choice = choose(&with(file), Either, Reads).unwrap();
+        assert!(choice.server_paths().is_none() && !choice.has_paths, "{file}");
     }
     let contradicted = Selectors {
         name: given("blog", Source::Flag),
@@ -246,6 +255,7 @@ fn the_flag_kubeconfig_chooses_any_cluster_that_the_command_can_act_on() {
     };
     assert_eq!(outcome(&contradicted, Directories, Reads), "refused");
     assert_eq!(outcome(&contradicted, Api, Destroys), "refused");
+    assert_eq!(outcome(&contradicted, Either, Reads), "refused");
 }
 
 #[test]

@@ -173,9 +173,12 @@ impl Line {
     /// Calls `read` with a client of the chosen cluster and the chosen namespace.
     fn ask(&self, read: impl AsyncFnOnce(&Client, &str) -> Result<Vec<String>>) -> Result<Vec<String>> {
         let asked = async {
-            let config = Access::open(&self.choice, None).await?.config;
-            let namespace = self.namespace.clone().unwrap_or(config.default_namespace.clone());
-            read(&config.try_into()?, &namespace).await
+            let servers = Access::open(&self.choice, None).await?.servers;
+            let namespace = self
+                .namespace
+                .clone()
+                .unwrap_or(servers.config.default_namespace.clone());
+            read(&servers.connect().await?.client(), &namespace).await
         };
         executor::local_runtime()?.block_on(async { tokio::time::timeout(TIMEOUT, asked).await })?
     }

@@ -13,7 +13,7 @@ use crate::{
     choice::{
         Choice,
         Effect::{self, Changes, Destroys, Reads},
-        Reach::{self, Api, Directories, Exports, Machine, Starts},
+        Reach::{self, Api, Directories, Either, Exports, Machine, Starts},
     },
     commands::exec,
     paths::Paths,
@@ -39,12 +39,10 @@ impl Command {
             Self::Up { .. } | Self::Agent(_) | Self::Install(_) | Self::Restore(_) => (Starts, Changes),
             Self::Kubeconfig(_) => (Exports, Reads),
             Self::Down(_) | Self::Uninstall(_) | Self::Manifests(_) => (Directories, Destroys),
-            Self::Config(_)
-            | Self::Exec(_)
-            | Self::Status(_)
-            | Self::Services(_)
-            | Self::SupportBundle { .. }
-            | Self::Backup(_) => (Directories, Reads),
+            Self::Config(_) | Self::Exec(_) => (Directories, Reads),
+            Self::Status(_) | Self::Services(_) | Self::SupportBundle { .. } | Self::Backup(_) => {
+                (Either, Reads)
+            }
             Self::Kubectl { .. } | Self::Dashboard(_) | Self::Why(_) => (Api, Reads),
             Self::Node(action) => match action {
                 NodeAction::Clean { .. } | NodeAction::SwitchMonitor => (Starts, Reads),
@@ -59,10 +57,10 @@ impl Command {
             },
             Self::Server(server) => match &server.action {
                 None => (Starts, Changes),
-                Some(ServerAction::List(_)) => (Directories, Reads),
+                Some(ServerAction::List(_)) => (Either, Reads),
+                Some(ServerAction::Remove { .. }) => (Either, Destroys),
                 Some(
-                    ServerAction::Remove { .. }
-                    | ServerAction::Reset { .. }
+                    ServerAction::Reset { .. }
                     | ServerAction::ConfirmRestore { .. }
                     | ServerAction::RotateSecretsKey
                     | ServerAction::RotateKeys { .. }
@@ -70,9 +68,9 @@ impl Command {
                 ) => (Directories, Destroys),
             },
             Self::Token(token) => match &token.action {
-                None | Some(TokenAction::List(_)) => (Directories, Reads),
-                Some(TokenAction::Create { .. }) => (Directories, Changes),
-                Some(TokenAction::Revoke { .. }) => (Directories, Destroys),
+                None | Some(TokenAction::List(_)) => (Either, Reads),
+                Some(TokenAction::Create { .. }) => (Either, Changes),
+                Some(TokenAction::Revoke { .. }) => (Either, Destroys),
             },
             Self::PodRange(PodRangeAction::List(_)) => (Directories, Reads),
             Self::PodRange(PodRangeAction::Add { .. }) => (Directories, Changes),
@@ -120,6 +118,9 @@ impl Command {
     /// or in the wrong namespaces.
     pub(super) fn check(&self, choice: &Choice) -> Result<()> {
         let paths = &choice.paths;
+        if self.intent().0 == Either && !choice.has_paths {
+            return Ok(());
+        }
         if let Some(name) = paths.name() {
             ensure!(
                 !matches!(self, Self::Install(_)),

@@ -76,6 +76,7 @@ impl Command {
                 | NodeAction::Remove { .. } => Use::Changes,
                 NodeAction::List(_) | NodeAction::Clean { .. } | NodeAction::SwitchMonitor => Use::Nothing,
             },
+            Self::Backup(_) if choice.server_paths().is_none() => Use::Nothing,
             Self::Backup(_) => Use::Shares,
             Self::Snapshot(snapshot) => match snapshot.command {
                 SnapshotCommand::Restore { .. } => Use::Changes,

@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     backup::{Builder, SavedVolume, coverage::Coverage, parts},
+    choice::Choice,
     join::NodeCredentials,
     node::volumes::store,
     output::{error_chain, printable},
@@ -36,16 +37,16 @@ const SLOW_FAILURE: Duration = Duration::from_secs(5);
 
 /// The nodes of a cluster, as the sources of its volumes' files.
 pub struct Sources<'a> {
-    cluster: &'a Paths,
+    choice: &'a Choice,
     remote: OnceCell<RemoteAgents>,
     /// A line for each claim whose files are inconsistent or incomplete.
     defects: RefCell<Vec<String>>,
 }
 
 impl<'a> Sources<'a> {
-    pub fn new(cluster: &'a Paths) -> Self {
+    pub fn new(choice: &'a Choice) -> Self {
         Self {
-            cluster,
+            choice,
             remote: OnceCell::new(),
             defects: RefCell::default(),
         }
@@ -55,22 +56,25 @@ impl<'a> Sources<'a> {
         if let Some(remote) = self.remote.get() {
             return Ok(remote);
         }
-        let connected = RemoteAgents::connect(self.cluster)?;
+        let connected = RemoteAgents::connect(self.choice)?;
         Ok(self.remote.get_or_init(|| connected))
     }
 
     /// Returns the directories of a node, if it is on this machine.
     fn local(&self, name: &str) -> Result<Option<Paths>> {
-        let node = locate(self.cluster, name)?;
+        let Some(cluster) = self.choice.server_paths() else {
+            return Ok(None);
+        };
+        let node = locate(cluster, name)?;
         let is_here = match NodeCredentials::load_unless_corrupt(&node)? {
             Some(own) => own.node == name,
             // Between a restore and the first start, the files are here although no node is. Once a server
             // has run without a node, they may be out of date.
             None => {
                 store(&node).may_have_volumes()
-                    && Identity::load(&self.cluster.data)?.is_some_and(|own| own.recovered)
-                    && process::running(&self.cluster.run, "server").next().is_none()
-                    && topology::serving_server(self.cluster)?.is_none()
+                    && Identity::load(&cluster.data)?.is_some_and(|own| own.recovered)
+                    && process::running(&cluster.run, "server").next().is_none()
+                    && topology::serving_server(cluster)?.is_none()
             }
         };
         Ok(is_here.then_some(node))
@@ -90,13 +94,20 @@ impl<'a> Sources<'a> {
                 continue;
             }
             let name = &volume.name;
-            let found = match volume.is_created {
-                true => self.follow(name, &volume.node, |node| self.describe(node, name, &mut silent)),
+            let found = match local {
+                _ if volume.is_created => {
+                    self.follow(name, &volume.node, |node| self.describe(node, name, &mut silent))
+                }
                 // No pod has written to the volume, but an import may have.
-                false => match local.map_or(Ok(None), |node| store(&node).describe_files(name)) {
+                Some(node) => match store(&node).describe_files(name) {
                     Err(StoreError::Unavailable(_)) => Ok(None),
                     described => described.map_err(Into::into),
                 },
+                None => self.describe(&volume.node, name, &mut silent).or_else(|error| {
+                    let line = printable(&format!("{}: {}", volume.claim, error_chain(&error)));
+                    eprintln!("skiff: warning: left out a volume that no pod has used: {line}");
+                    Ok(None)
+                }),
             };
             match found {
                 Ok(info) => selected.extend(info.map(|info| SavedVolume {

@@ -17,9 +17,9 @@ pub fn run(choice: &Choice, args: &DashboardArgs) -> Result<()> {
         let mut access = Access::open(choice, args.context.as_deref()).await?;
         let forwarded = access.local.as_ref().and_then(super::node::forwarded);
         // A followed log may be silent for hours.
-        access.config.read_timeout = None;
+        access.servers.config.read_timeout = None;
         let port = args.port.unwrap_or(0);
-        let dashboard = Dashboard::bind(access.cache()?, access.title(), port, forwarded)
+        let dashboard = Dashboard::bind(access.cache().await?, access.title(), port, forwarded)
             .await
             .with_context(|| format!("listen on 127.0.0.1:{port}"))?;
         say!("{}", dashboard.url());

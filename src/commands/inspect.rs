@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
-use kube::{Client, Config};
+use kube::Client;
 use skiff_diagnosis::{api::Api, cache::Cache};
 
 use crate::{
     choice::{self, Choice},
-    kubeconfig,
+    kubeconfig::Servers,
     local_server::LocalServer,
     manifests,
     paths::Paths,
@@ -18,7 +18,7 @@ use crate::{
 /// A chosen context.
 pub struct Access {
     pub context: String,
-    pub config: Config,
+    pub servers: Servers,
     /// The cluster's directories, if its server runs on this machine.
     pub local: Option<Paths>,
 }
@@ -29,16 +29,16 @@ impl Access {
         let kubeconfig = choice.kubeconfig(choice::Client::Diagnosis, context).await?;
         let context = context.map(str::to_owned).or(kubeconfig.current_context.clone());
         let context = context.context("the kubeconfig has no current context; pass --context")?;
-        let config = kubeconfig::config(&kubeconfig, &context)
+        let servers = Servers::of(&kubeconfig, &context)
             .await
             .with_context(|| format!("load context {context:?}"))?;
         let is_chosen = |cluster: &Paths| {
-            LocalServer::load(cluster).is_some_and(|server| config.cluster_url == *server.url)
+            LocalServer::load(cluster).is_some_and(|server| servers.config.cluster_url == *server.url)
         };
         let local = Some(choice.paths.clone()).filter(is_chosen);
         Ok(Self {
             context,
-            config,
+            servers,
             local,
         })
     }
@@ -48,6 +48,7 @@ impl Access {
     pub fn title(&self) -> String {
         let name = self.local.as_ref().and_then(Paths::name).unwrap_or(&self.context);
         let address = self
+            .servers
             .config
             .cluster_url
             .authority()
@@ -56,8 +57,8 @@ impl Access {
     }
 
     /// Returns a cache of the cluster's objects.
-    pub fn cache(&self) -> Result<Cache> {
-        Ok(cache(self.config.clone().try_into()?, self.local.clone()))
+    pub async fn cache(&self) -> Result<Cache> {
+        Ok(cache(self.servers.connect().await?.client(), self.local.clone()))
     }
 }
 

@@ -75,12 +75,8 @@ fn server_version(cluster: &Choice) -> Option<KubernetesVersion> {
         return None;
     }
     let ask = async {
-        let config = kubeconfig::admin_config(&cluster.paths).await.ok()?;
-        let info = kube::Client::try_from(config)
-            .ok()?
-            .apiserver_version()
-            .await
-            .ok()?;
+        let client = kubeconfig::client(&cluster.paths).await.ok()?;
+        let info = client.apiserver_version().await.ok()?;
         Some(KubernetesVersion::nearest(info.minor.parse().ok()?))
     };
     let in_time = async { tokio::time::timeout(VERSION_TIMEOUT, ask).await.ok()? };

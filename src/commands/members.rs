@@ -1,14 +1,17 @@
-//! Control-plane membership: `skiff server list`, and the commands that revoke nodes and rotate keys.
+//! Control-plane membership: `skiff server list` and `remove`, and the commands that revoke nodes and rotate
+//! keys.
 
 use anyhow::Result;
 use hyper::Request;
 use serde_json::{Value, json};
 use skiff_support::remedy;
 
+use super::administration::connect;
 use crate::{
     args::{Format, FormatArgs},
-    executor, kubeconfig,
-    members::{PATH, ask, send},
+    choice::Choice,
+    executor,
+    members::{PATH, ask, remove_through, send},
     paths::Paths,
 };
 
@@ -55,13 +58,18 @@ pub fn print(members: &Value) {
 }
 
 /// `skiff server list`.
-pub fn list(paths: &Paths, args: &FormatArgs) -> Result<()> {
-    let answer = executor::runtime()?.block_on(async { ask(&kubeconfig::client(paths).await?).await })?;
+pub fn list(choice: &Choice, args: &FormatArgs) -> Result<()> {
+    let answer = executor::runtime()?.block_on(async { ask(&connect(choice).await?.client()).await })?;
     match args.output {
         Some(Format::Json) => crate::output::say!("{:#}", answer["members"]),
         None => print(&answer["members"]),
     }
     Ok(())
+}
+
+/// `skiff server remove`.
+pub fn remove(choice: &Choice, id: u64) -> Result<()> {
+    executor::local_runtime()?.block_on(async { remove_through(&connect(choice).await?.client(), id).await })
 }
 
 /// `skiff server revoke-node`.

@@ -1,5 +1,6 @@
 //! One module per command of `skiff`.
 
+mod administration;
 pub mod agent;
 pub mod backup;
 mod backup_sources;

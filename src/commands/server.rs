@@ -16,6 +16,7 @@ use skiff_control::{
 use skiff_node_agent::{local_addresses, virtual_ip};
 use skiff_support::remedy;
 
+use super::administration::Responder;
 use crate::{
     args::ServerCommand,
     cluster_lock::ClusterLock,
@@ -182,6 +183,7 @@ fn serve(
         replaced_states: paths.data.join(RESET),
         host: host::host_name()?,
         local_node: Box::new(local_node),
+        administration: Some(Arc::new(Responder::new(paths, pki.clone()))),
         pki: pki.clone(),
     };
     runtime()?.block_on(async {

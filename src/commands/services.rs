@@ -11,10 +11,10 @@ use serde::Deserialize;
 
 use crate::{
     args::ServicesArgs,
-    executor, kubeconfig,
+    choice::Choice,
+    executor,
     node::readiness,
     output::{aligned, amount, say},
-    paths::Paths,
 };
 
 /// One node's statistics.
@@ -58,9 +58,9 @@ struct Backend {
 type Key = (String, u16, String);
 
 /// Prints a line for each port of each service.
-pub fn run(paths: &Paths, args: &ServicesArgs) -> Result<()> {
+pub fn run(choice: &Choice, args: &ServicesArgs) -> Result<()> {
     executor::runtime()?.block_on(async {
-        let client = kubeconfig::client(paths).await?;
+        let client = super::administration::connect(choice).await?.client();
         let before = all(&client).await?;
         tokio::time::sleep(Duration::from_secs_f64(args.interval)).await;
         let after = all(&client).await?;

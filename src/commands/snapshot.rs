@@ -4,12 +4,13 @@ use std::{
     fs::File,
     io::{BufWriter, Write as _},
     os::fd::AsRawFd as _,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use anyhow::{Context, Result, bail};
 use http_body_util::BodyExt as _;
 use hyper::Request;
+use kube::Client;
 use serde_json::Value;
 use skiff_control::{
     OpenError,
@@ -34,7 +35,7 @@ pub const RETAINED: &str = "Volumes that this state was about to delete, or that
 pub fn run(paths: &Paths, args: &SnapshotArgs) -> Result<()> {
     match &args.command {
         SnapshotCommand::Save { file } => {
-            print(&take(paths, file)?);
+            print(&save(file, |out| write(paths, out))?);
             say!("saved {}", file.display());
         }
         SnapshotCommand::Inspect { file } => print(&snapshot::inspect(file)?),
@@ -85,16 +86,30 @@ fn restore(paths: &Paths, file: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Saves a snapshot of the running server, or of the data directory while it is stopped.
-pub fn take(paths: &Paths, file: &Path) -> Result<Summary> {
-    save(file, |out| match stopped(paths)? {
-        Some(store) => {
-            let mut out = BufWriter::with_capacity(64 << 10, out);
-            let written = store.snapshot().write(&mut out);
-            written.with_context(|| format!("write {file:?}"))
+/// Writes a snapshot of the running server, or of the data directory while it is stopped.
+fn write(paths: &Paths, out: &mut File) -> Result<()> {
+    match stopped(paths)? {
+        Some(store) => write_stopped(&store, out),
+        None => {
+            executor::runtime()?.block_on(async { download(&kubeconfig::client(paths).await?, out).await })
         }
-        None => executor::runtime()?.block_on(save_running(paths, file, out)),
-    })
+    }
+}
+
+pub(super) fn write_stopped(store: &Offline, out: &mut File) -> Result<()> {
+    let mut out = BufWriter::with_capacity(64 << 10, out);
+    let written = store.snapshot().write(&mut out);
+    written.context("write the snapshot")
+}
+
+/// Returns a path that opens a file again, even if it has no name.
+pub(super) fn path_of(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+/// Reads back a snapshot that has just been written.
+pub(super) fn verify(file: &File) -> Result<Summary> {
+    snapshot::inspect(&path_of(file)).context("the snapshot is incomplete")
 }
 
 /// Prints what a snapshot or a store holds.
@@ -118,8 +133,7 @@ fn save(file: &Path, write: impl FnOnce(&mut File) -> Result<()>) -> Result<Summ
     )?;
     crate::output::save(&target, |unfinished| {
         write(unfinished)?;
-        let path = format!("/proc/self/fd/{}", unfinished.as_raw_fd());
-        snapshot::inspect(path.as_ref()).context("the snapshot is incomplete")
+        verify(unfinished)
     })
 }
 
@@ -177,8 +191,7 @@ pub(super) fn stopped(paths: &Paths) -> Result<Option<Offline>> {
 }
 
 /// Streams a snapshot from the running server.
-async fn save_running(paths: &Paths, file: &Path, out: &mut File) -> Result<()> {
-    let client = kubeconfig::client(paths).await?;
+pub(super) async fn download(client: &Client, out: &mut File) -> Result<()> {
     let request = Request::get("/skiff/v1/snapshot").body(kube::client::Body::empty())?;
     let response = client.send(request).await.context("request the snapshot")?;
     let code = response.status();
@@ -194,7 +207,7 @@ async fn save_running(paths: &Paths, file: &Path, out: &mut File) -> Result<()> 
     }
     while let Some(frame) = body.frame().await {
         if let Ok(piece) = frame.context("read the snapshot")?.into_data() {
-            out.write_all(&piece).with_context(|| format!("write {file:?}"))?;
+            out.write_all(&piece).context("write the snapshot")?;
         }
     }
     Ok(())

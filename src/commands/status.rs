@@ -12,11 +12,12 @@ use skiff_support::remedy;
 use crate::{
     args::FormatArgs,
     backup::{BackupStatus, coverage::Coverage},
-    commands::volume,
-    executor,
-    kubeconfig::client,
-    local_server::LocalServer,
-    manifests, members,
+    choice::Choice,
+    commands::{
+        administration::{self, Query, ServerStatus},
+        volume,
+    },
+    executor, members,
     node::readiness::node_is_ready,
     output::{printable, say},
     paths::Paths,
@@ -48,7 +49,10 @@ pub(super) struct Service {
 #[derive(Serialize)]
 struct Cluster {
     version: String,
-    kubeconfig: PathBuf,
+    /// The URL of the server that has answered.
+    server: String,
+    /// The administrator's kubeconfig, if the cluster has a server on this machine.
+    kubeconfig: Option<PathBuf>,
     members: Value,
     /// The virtual IPs, each with its `address` and the ID of the `member` that holds it.
     #[serde(rename = "virtualIPs", skip_serializing_if = "Vec::is_empty")]
@@ -137,43 +141,58 @@ struct PodCount {
 }
 
 /// Prints processes, nodes and pods. Fails if the cluster is down or a node is not ready.
-pub fn run(paths: &Paths, args: &FormatArgs) -> Result<()> {
-    let reported = report(paths, args);
-    match crate::join::displacement(paths)? {
+pub fn run(choice: &Choice, args: &FormatArgs) -> Result<()> {
+    let reported = report(choice, args);
+    if choice.is_api_only() {
+        return reported;
+    }
+    match crate::join::displacement(&choice.paths)? {
         Some(displaced) => Err(displaced.into()),
         None => reported,
     }
 }
 
-fn report(paths: &Paths, args: &FormatArgs) -> Result<()> {
-    let is_text = args.output.is_none();
-    let processes = running(paths);
-    let services = services(paths);
-    let backup = paths.ca_key().exists().then(|| BackupStatus::load(paths));
-    let manifests = manifests::Report::load(paths);
-    let has_agent = processes.iter().any(|process| process.role == "agent");
+/// The state of the cluster's part on this machine. It needs no API, so a stopped cluster has it too.
+#[derive(Default)]
+struct Machine {
+    processes: Vec<ProcessStatus>,
+    services: Vec<Service>,
+    server: Option<ServerStatus>,
+}
+
+impl Machine {
+    fn has_agent(&self) -> bool {
+        self.processes.iter().any(|process| process.role == "agent")
+    }
+}
+
+/// Reads the state of this machine, and prints it if `is_text`. Fails if skiff does not run here.
+fn report_machine(paths: &Paths, is_text: bool) -> Result<Machine> {
+    let has_server = paths.ca_key().exists();
+    let machine = Machine {
+        processes: running(paths),
+        services: services(paths),
+        server: has_server.then(|| ServerStatus::load(paths)),
+    };
+    let Machine {
+        processes,
+        services,
+        server,
+    } = &machine;
     if is_text {
         if topology::Layout::exists(&paths.data) {
-            print_processes(&processes, &[process::SWITCH]);
+            print_processes(processes, &[process::SWITCH]);
             super::node::print_status(paths)?;
         } else {
-            print_processes(&processes, &ROLES);
+            print_processes(processes, &ROLES);
         }
-        for service in &services {
+        for service in services {
             say!("service  {}, {}", service.unit, service.state);
         }
-        if let Some(backup) = &backup {
-            print_backup(backup);
+        if let Some(server) = server {
+            print_server(server);
         }
-        if let Some(report) = &manifests {
-            say!(
-                "manifest {} objects applied from {}",
-                report.applied,
-                report.dir.display()
-            );
-            report.errors.iter().for_each(|error| say!("         {error}"));
-        }
-        if has_agent {
+        if machine.has_agent() {
             super::check::warn_of_single_id();
         }
         super::check::warn_if_unoptimized();
@@ -187,8 +206,7 @@ fn report(paths: &Paths, args: &FormatArgs) -> Result<()> {
             bail!("{unit} is {state}: start it with `{start}`, and see `journalctl -t {name}`");
         }
     }
-    let is_node_only = paths.is_node_only();
-    if processes.is_empty() && is_node_only {
+    if processes.is_empty() && paths.is_node_only() {
         bail!(
             "this node's agent is not running (start it with {})",
             crate::advice::start(paths)
@@ -200,15 +218,37 @@ fn report(paths: &Paths, args: &FormatArgs) -> Result<()> {
             crate::advice::start(paths)
         );
     }
-    let cluster = match is_node_only {
-        true => None,
-        false => Some(executor::runtime()?.block_on(ask(paths))?),
+    Ok(machine)
+}
+
+fn report(choice: &Choice, args: &FormatArgs) -> Result<()> {
+    let is_text = args.output.is_none();
+    let mut machine = if choice.is_api_only() {
+        Machine::default()
+    } else {
+        report_machine(&choice.paths, is_text)?
     };
+    let has_agent = machine.has_agent();
+    let cluster = if choice.is_api_only() || choice.server_paths().is_some() {
+        Some(executor::runtime()?.block_on(ask(choice, &mut machine.server))?)
+    } else {
+        None
+    };
+    let Machine {
+        processes,
+        services,
+        server,
+    } = machine;
+    if let Some(server) = server.as_ref().filter(|_| is_text && choice.is_api_only()) {
+        print_server(server);
+    }
+    let backup = server.as_ref().map(|server| &server.backup);
+    let manifests = server.as_ref().and_then(|server| server.manifests.as_ref());
     match (&cluster, is_text) {
         (Some(cluster), true) => print_cluster(cluster),
         (None, true) => {
             say!(
-                "api      elsewhere: this is a node; run `skiff status` on a server for the cluster's status"
+                "api      elsewhere: this is a node; for the cluster's status, pass --kubeconfig or run `skiff status` on a server"
             )
         }
         (cluster, false) => say!(
@@ -249,10 +289,20 @@ pub(super) fn running(paths: &Paths) -> Vec<ProcessStatus> {
     ALL_ROLES.into_iter().flat_map(of_role).collect()
 }
 
-async fn ask(paths: &Paths) -> Result<Cluster> {
-    let client = client(paths).await?;
+/// Asks the API. Without the status of a `server` on this machine, it gets that of the one that answers.
+async fn ask(choice: &Choice, server: &mut Option<ServerStatus>) -> Result<Cluster> {
+    let servers = administration::connect(choice).await?;
+    let client = servers.client();
     let version = client.apiserver_version().await.context("query the API server")?;
     let members = members::ask(&client).await?;
+    if choice.is_api_only() {
+        match administration::ask(choice, &client, &Query::Server).await {
+            Err(error) if error.is::<administration::EarlierRelease>() => {
+                eprintln!("skiff: warning: scheduled backups and manifests are not shown: {error}");
+            }
+            status => *server = Some(status?),
+        }
+    }
     let nodes = Api::<Node>::all(client.clone())
         .list(&ListParams::default())
         .await?;
@@ -272,12 +322,13 @@ async fn ask(paths: &Paths) -> Result<Cluster> {
 
     let mut virtual_ips = members["virtualIPs"].as_array().cloned().unwrap_or_default();
     if virtual_ips.is_empty() {
-        let configured = LocalServer::load(paths).and_then(|server| server.virtual_address);
-        virtual_ips.extend(configured.map(|address| json!({"address": address.ip(), "member": null})));
+        let configured = server.as_ref().and_then(|server| server.virtual_ip);
+        virtual_ips.extend(configured.map(|address| json!({"address": address, "member": null})));
     }
     Ok(Cluster {
         version: version.git_version,
-        kubeconfig: paths.admin_kubeconfig(),
+        server: servers.address(),
+        kubeconfig: choice.server_paths().map(Paths::admin_kubeconfig),
         members: members["members"].clone(),
         virtual_ips,
         images_at_risk,
@@ -350,6 +401,18 @@ fn print_processes(processes: &[ProcessStatus], roles: &[&str]) {
     }
 }
 
+fn print_server(server: &ServerStatus) {
+    print_backup(&server.backup);
+    if let Some(report) = &server.manifests {
+        say!(
+            "manifest {} objects applied from {}",
+            report.applied,
+            report.dir.display()
+        );
+        report.errors.iter().for_each(|error| say!("         {error}"));
+    }
+}
+
 fn print_backup(backup: &BackupStatus) {
     match backup.last_success {
         Some(time) => {
@@ -365,11 +428,10 @@ fn print_backup(backup: &BackupStatus) {
 }
 
 fn print_cluster(cluster: &Cluster) {
-    say!(
-        "api      {}, kubeconfig {}",
-        cluster.version,
-        cluster.kubeconfig.display()
-    );
+    match &cluster.kubeconfig {
+        Some(file) => say!("api      {}, kubeconfig {}", cluster.version, file.display()),
+        None => say!("api      {}, answered by {}", cluster.version, cluster.server),
+    }
     for lease in &cluster.virtual_ips {
         let address = lease["address"].as_str().unwrap_or_default();
         match lease["member"].as_u64() {

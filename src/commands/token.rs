@@ -8,78 +8,86 @@ use kube::{
     api::{DeleteParams, ListParams, PostParams},
 };
 use serde_json::json;
-use skiff_control::pki::{
-    Pki,
-    join_token::{self, Record, Role},
-};
+use skiff_control::pki::join_token::{self, Record, Role};
 use skiff_support::remedy;
 
+use super::administration::{self, JoinInfo, NewToken, Query, TokenRequest};
 use crate::{
     args::{FormatArgs, TokenAction, TokenArgs, TokenKind},
-    executor, kubeconfig,
-    local_server::LocalServer,
+    choice::Choice,
+    executor,
     output::{self, say},
-    paths::Paths,
-    settings,
 };
 
-pub fn run(paths: &Paths, args: &TokenArgs) -> Result<()> {
+pub fn run(choice: &Choice, args: &TokenArgs) -> Result<()> {
+    let has_keys = choice.server_paths().is_none_or(|paths| paths.ca_key().exists());
+    let is_waiting = !choice.is_api_only() && crate::server_state::is_waiting(&choice.paths);
     ensure!(
-        !paths.is_node_only() || crate::server_state::is_waiting(paths),
-        "this machine has an agent and no server: run this command on a server"
-    );
-    ensure!(
-        paths.ca_key().exists(),
+        has_keys && !(is_waiting && choice.paths.is_node_only()),
         "no server has been started here yet (start one with {})",
-        crate::advice::start(paths)
+        crate::advice::start(&choice.paths)
     );
-    if matches!(args.action, None | Some(TokenAction::Create { .. })) {
-        require_open(paths)?;
-    }
-    let pki = Pki::open(&paths.pki())?;
-    let Some(action) = &args.action else {
-        let token = if args.kind.server {
-            pki.server_token()
-        } else {
-            pki.join_token()
-        };
-        say!("{}{token}", prefix(paths, &args.kind)?);
-        return Ok(());
-    };
     executor::runtime()?.block_on(async {
-        let secrets = Api::namespaced(kubeconfig::client(paths).await?, join_token::NAMESPACE);
-        match action {
-            TokenAction::Create {
-                kind,
-                ttl,
-                description,
-            } => {
-                let prefix = prefix(paths, kind)?;
-                say!(
-                    "{prefix}{}",
-                    create(&secrets, &pki, role(kind), *ttl, description).await?
-                );
-                Ok(())
-            }
-            TokenAction::List(format) => list(&secrets, &pki, format).await,
-            TokenAction::Revoke { token } => revoke(&secrets, token.trim()).await,
+        match &args.action {
+            None => print_permanent(choice, &args.kind).await,
+            Some(action) => manage(choice, action).await,
         }
     })
 }
 
+async fn print_permanent(choice: &Choice, kind: &TokenKind) -> Result<()> {
+    let query = Query::PermanentToken(role(kind));
+    let (info, token): (JoinInfo, String) =
+        match (administration::connect(choice).await, choice.server_paths()) {
+            (Ok(servers), _) => administration::ask(choice, &servers.client(), &query).await?,
+            // A restored cluster has its keys before it has a kubeconfig.
+            (Err(_), Some(paths)) => administration::ask_offline(paths, &query)?,
+            (Err(error), None) => return Err(error),
+        };
+    say!("{}{token}", prefix(choice, &info, kind)?);
+    Ok(())
+}
+
+async fn manage(choice: &Choice, action: &TokenAction) -> Result<()> {
+    let client = administration::connect(choice).await?.client();
+    let info: JoinInfo = administration::ask(choice, &client, &Query::Join).await?;
+    let secrets = Api::namespaced(client.clone(), join_token::NAMESPACE);
+    match action {
+        TokenAction::Create {
+            kind,
+            ttl,
+            description,
+        } => {
+            let prefix = prefix(choice, &info, kind)?;
+            let request = TokenRequest {
+                expires: expiry(info.now, *ttl)?,
+                description: description.clone(),
+            };
+            delete_ended(&secrets, &info).await?;
+            let query = Query::NewToken(role(kind), request);
+            let NewToken { token, secret } = administration::ask(choice, &client, &query).await?;
+            let stored = secrets.create(&PostParams::default(), &secret).await;
+            stored.context("store the token")?;
+            say!("{prefix}{token}");
+            Ok(())
+        }
+        TokenAction::List(format) => list(&secrets, &info, format).await,
+        TokenAction::Revoke { token } => revoke(&secrets, token.trim()).await,
+    }
+}
+
 /// Fails if no machine could join with a token, because the cluster is closed to the network.
-fn require_open(paths: &Paths) -> Result<()> {
-    // Opening a cluster of several nodes on this machine would not let another join.
-    if crate::topology::Layout::exists(&paths.data) || !settings::Record::load(paths)?.is_server_closed() {
+fn require_open(choice: &Choice, info: &JoinInfo) -> Result<()> {
+    if !info.is_closed {
         return Ok(());
     }
-    let units = crate::systemd::installed(paths);
-    let remedy = if units.is_empty() {
-        format!("{} and then {}", remedy!("down"), remedy!("up --lan"))
-    } else if units.contains(&crate::systemd::units::AGENT) {
-        remedy!("install server --lan").to_string()
-    } else {
-        remedy!("install server --lan --no-node").to_string()
+    let remedy = match choice.server_paths().map(crate::systemd::installed) {
+        None => "its server with --lan".to_owned(),
+        Some(units) if units.is_empty() => format!("{} and then {}", remedy!("down"), remedy!("up --lan")),
+        Some(units) if units.contains(&crate::systemd::units::AGENT) => {
+            remedy!("install server --lan").to_string()
+        }
+        Some(_) => remedy!("install server --lan --no-node").to_string(),
     };
     bail!("this cluster listens only on loopback, so no other machine can join it; to open it, run {remedy}")
 }
@@ -88,24 +96,24 @@ fn role(kind: &TokenKind) -> Role {
     if kind.server { Role::Server } else { Role::Agent }
 }
 
-/// Returns the join command up to the token, if it was asked for.
-fn prefix(paths: &Paths, kind: &TokenKind) -> Result<String> {
+/// Returns the join command up to the token, if it was asked for. Fails if no machine can join.
+fn prefix(choice: &Choice, info: &JoinInfo, kind: &TokenKind) -> Result<String> {
+    require_open(choice, info)?;
     if !kind.print_join_command {
         return Ok(String::new());
     }
     ensure!(
-        !crate::topology::Layout::exists(&paths.data),
-        "other machines cannot join a cluster of several nodes on this machine: use {}",
+        !info.has_local_nodes,
+        "other machines cannot join a cluster of several nodes on one machine: use {}",
         remedy!("node add")
     );
-    let server =
-        LocalServer::load(paths).context("the server's address is unknown, because it is not running")?;
+    let address = info.address;
+    let address = address.context("the server's address is unknown, because it is not running")?;
     ensure!(
-        !server.advertise.ip().is_loopback(),
+        !address.ip().is_loopback(),
         "the server advertises {}, which other machines cannot reach; start it with --advertise ADDRESS",
-        server.advertise.ip()
+        address.ip()
     );
-    let address = server.shared_address().unwrap_or(server.advertise);
     let url = output::shell_word(&format!("https://{address}"));
     Ok(format!(
         "skiff install {} --join {url} --token ",
@@ -113,30 +121,19 @@ fn prefix(paths: &Paths, kind: &TokenKind) -> Result<String> {
     ))
 }
 
-/// Stores a new token, and deletes expired ones.
-async fn create(
-    secrets: &Api<Secret>,
-    pki: &Pki,
-    role: Role,
-    ttl: SignedDuration,
-    description: &str,
-) -> Result<String> {
-    let now = Timestamp::now();
-    let expires = expiry(now, ttl)?;
-    for ended in records(secrets)
-        .await?
+/// Deletes the tokens that have expired, or that a rotation of the keys has ended.
+async fn delete_ended(secrets: &Api<Secret>, info: &JoinInfo) -> Result<()> {
+    let all = records(secrets).await?;
+    for ended in all
         .iter()
-        .filter(|record| !record.is_current(pki, now))
+        .filter(|record| !record.is_current(&info.pin, info.now))
     {
         // The next `create` tries again.
         let _ = secrets
             .delete(&join_token::secret_name(&ended.id), &DeleteParams::default())
             .await;
     }
-    let (token, record) = join_token::create(pki, role, expires, description.to_owned());
-    let stored = secrets.create(&PostParams::default(), &record.to_secret()).await;
-    stored.context("store the token")?;
-    Ok(token)
+    Ok(())
 }
 
 /// Counts from the start of the current second, so that no token outlives its `--ttl`. A TTL of zero never
@@ -152,9 +149,9 @@ async fn records(secrets: &Api<Secret>) -> Result<Vec<Record>> {
     Ok(listed.items.iter().filter_map(Record::from_secret).collect())
 }
 
-async fn list(secrets: &Api<Secret>, pki: &Pki, format: &FormatArgs) -> Result<()> {
+async fn list(secrets: &Api<Secret>, info: &JoinInfo, format: &FormatArgs) -> Result<()> {
     let mut records = records(secrets).await?;
-    records.retain(|record| record.is_current(pki, Timestamp::now()));
+    records.retain(|record| record.is_current(&info.pin, info.now));
     if format.output.is_some() {
         let object = |record: &Record| json!({"id": record.id, "role": record.role.name(), "expires": record.expires, "description": record.description});
         say!("{:#}", records.iter().map(object).collect::<serde_json::Value>());

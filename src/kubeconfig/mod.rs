@@ -7,9 +7,11 @@
 mod additions;
 pub mod check;
 mod edit;
+mod failover;
 mod lock;
 mod merge;
 mod remove;
+mod servers;
 
 use std::{
     fs::{File, TryLockError},
@@ -32,8 +34,10 @@ use skiff_control::{
 use tokio::sync::watch;
 
 pub use self::{
+    failover::Failover,
     merge::is_generated,
     remove::{remove_merged, remove_merged_from},
+    servers::Servers,
 };
 use crate::{
     executor, host,
@@ -57,7 +61,15 @@ pub fn export(paths: &Paths, server: Option<&str>) -> Result<String> {
     // The stored file never names the virtual IP: local commands must also work without a quorum.
     let shared = LocalServer::load(paths).and_then(|server| server.shared_address());
     let shared = shared.map(|address| format!("https://{address}"));
-    current(paths, &read(paths)?, server.or(shared.as_deref()))
+    let server = server.or(shared.as_deref());
+    let text = current(paths, &read(paths)?, server)?;
+    // Several nodes on one machine have a single address, and their own ones lead nowhere outside it.
+    if server.is_none_or(server_url::is_loopback) || topology::attachment(paths).is_some() {
+        return Ok(text);
+    }
+    let members = Identity::load(&paths.data)?.map(|identity| identity.members);
+    let staying = members.iter().flatten().filter(|member| !member.removing);
+    servers::with_list(text, &servers::urls_of(staying.map(|member| member.address)))
 }
 
 /// Merges the result of [`export`] into the user's kubeconfig, as the context `name`.
@@ -177,26 +189,15 @@ pub fn read(paths: &Paths) -> Result<String> {
 
 /// Returns a client of this machine's server or, if that is down, of another one.
 pub async fn client(paths: &Paths) -> Result<Client> {
-    Ok(admin_config(paths).await?.try_into()?)
+    Ok(own_servers(paths).await?.connect().await?.client())
 }
 
-/// Returns the settings of [`client`].
-pub async fn admin_config(paths: &Paths) -> Result<Config> {
+/// Returns the servers of [`client`], this machine's first.
+pub async fn own_servers(paths: &Paths) -> Result<Servers> {
     let kubeconfig = Kubeconfig::from_yaml(&read(paths)?).context("parse the kubeconfig")?;
-    let mut local = None;
-    for context in &kubeconfig.contexts {
-        let config = config(&kubeconfig, &context.name).await?;
-        let authority = config.cluster_url.authority().map(ToString::to_string);
-        if kubeconfig.contexts.len() > 1 {
-            let connecting = tokio::net::TcpStream::connect(authority.unwrap_or_default());
-            if !matches!(tokio::time::timeout(PROBE_TIMEOUT, connecting).await, Ok(Ok(_))) {
-                local.get_or_insert(config);
-                continue;
-            }
-        }
-        return Ok(config);
-    }
-    local.context("the kubeconfig has no context")
+    let local = kubeconfig.contexts.first();
+    let local = local.context("the kubeconfig has no context")?;
+    Servers::of_own(&kubeconfig, &local.name).await
 }
 
 /// Returns the client settings of the current context.

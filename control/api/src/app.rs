@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Join, Members,
+    administration::Administration,
     aggregation::Aggregator,
     audit,
     budget::{Budgets, relayed::RelayedReads, strangers::Strangers},
@@ -51,6 +52,7 @@ pub(crate) struct App {
     pub(crate) gateway_feed: Arc<OnceLock<GatewayFeed>>,
     pub(crate) join: Option<Arc<dyn Join>>,
     pub(crate) members: Option<Arc<dyn Members>>,
+    pub(crate) administration: Option<Arc<dyn Administration>>,
     /// Permits for the reads that are relayed to the leader.
     pub(crate) relayed_reads: RelayedReads,
     pub(crate) audit: Option<Arc<audit::Audit>>,

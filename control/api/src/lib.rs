@@ -16,6 +16,7 @@
 //! 7. `response`, `request` and `budget` have the types of an exchange. Clients see every error as a
 //!    [`status::Status`].
 
+pub mod administration;
 mod admission;
 mod aggregation;
 mod app;
@@ -106,6 +107,8 @@ pub struct Config {
     pub join: Option<Arc<dyn Join>>,
     /// The other members; `None`: there will never be any.
     pub members: Option<Arc<dyn Members>>,
+    /// Answers the requests that need the machine's files; `None`: their paths do not exist.
+    pub administration: Option<Arc<dyn administration::Administration>>,
     /// The audit log; `None` disables it.
     pub audit: Option<audit::Config>,
     /// The OpenID Connect issuers whose tokens are accepted; `None`: none.

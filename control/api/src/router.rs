@@ -8,7 +8,8 @@ use tracing::Instrument as _;
 use crate::{
     app::App,
     handlers::{
-        gateway_config, health, join, members, resource, secret_changes, snapshot, stream, volume_backups,
+        administration, gateway_config, health, join, members, resource, secret_changes, snapshot, stream,
+        volume_backups,
     },
     images,
     request::{Call, RequestInfo, accept},
@@ -96,6 +97,9 @@ async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
     if volume_backups::is_ours(&call.info) {
         return volume_backups::answer(app, call).await;
     }
+    if administration::is_ours(&call.info) {
+        return administration::answer(app, call).await;
+    }
     if !matches!(*call.request.method(), Method::GET | Method::HEAD) {
         return Err(match path.as_str() {
             "/version" | "/api" | "/apis" | "/healthz" | "/livez" | "/readyz" | "/metrics" => {
@@ -105,6 +109,7 @@ async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
         });
     }
     if let Some(rest) = path.strip_prefix(skiff_protocol::volume::export::SERVER_PREFIX) {
+        administration::require_cluster_admin(app, &call.user, &call.info).await?;
         return stream::export::answer(app, &call.user.name, rest).await;
     }
     let headers = call.request.headers();
@@ -129,7 +134,10 @@ async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
                 headers,
             ))
         }
-        snapshot::PATH => snapshot::answer(app, headers).await,
+        snapshot::PATH => {
+            administration::require_cluster_admin(app, &call.user, &call.info).await?;
+            snapshot::answer(app, headers).await
+        }
         "/.well-known/openid-configuration" | "/openid/v1/jwks"
             if !app.registry.tokens().is_discoverable() =>
         {

@@ -138,6 +138,7 @@ impl Server {
             openapi: PerCatalog::default(),
             join: config.join,
             members: config.members,
+            administration: config.administration,
             // The leader counts relayed reads among this member's connections, and Raft's connections must
             // still fit.
             strangers: Default::default(),

@@ -13,6 +13,7 @@ pub mod version;
 pub mod virtual_ip;
 
 pub use requests::{JoinAnswer, JoinRequest};
+pub use skiff_api::members::MEMBERS_PATH;
 
 use std::sync::Arc;
 

@@ -39,6 +39,13 @@ impl Role {
         }
     }
 
+    /// Returns the role with this [name](Self::name).
+    pub fn from_name(name: &str) -> Option<Self> {
+        [Self::Agent, Self::Server]
+            .into_iter()
+            .find(|role| role.name() == name)
+    }
+
     fn letter(self) -> char {
         match self {
             Self::Agent => 'K',
@@ -84,9 +91,7 @@ impl Record {
                 .as_ref()?
                 .strip_prefix(NAME_PREFIX)?
                 .to_owned(),
-            role: [Role::Agent, Role::Server]
-                .into_iter()
-                .find(|known| known.name() == role)?,
+            role: Role::from_name(&role)?,
             expires,
             description: text("description").unwrap_or_default(),
             pin: text("pin")?,
@@ -117,14 +122,17 @@ impl Record {
         }
     }
 
-    /// Returns whether the token has neither expired nor been ended by a key rotation.
-    pub fn is_current(&self, pki: &Pki, now: Timestamp) -> bool {
-        self.expires.is_none_or(|expires| now < expires) && self.pin == pki.pins()[0]
+    /// Returns whether the token has neither expired nor been ended by a key rotation. `pin` is that of the
+    /// cluster's current CA.
+    pub fn is_current(&self, pin: &str, now: Timestamp) -> bool {
+        self.expires.is_none_or(|expires| now < expires) && self.pin == pin
     }
 
     /// Returns whether `token` is this record's, and admits a machine of this role now.
     pub fn admits(&self, pki: &Pki, token: &str, role: Role, now: Timestamp) -> bool {
-        self.role == role && self.is_current(pki, now) && is_same(&self.verifier, &verifier(pki, self, token))
+        self.role == role
+            && self.is_current(&pki.pins()[0], now)
+            && is_same(&self.verifier, &verifier(pki, self, token))
     }
 }
 
@@ -208,6 +216,6 @@ mod tests {
 
         pki.adopt(&pki.renewed(std::time::SystemTime::now()).unwrap())
             .unwrap();
-        assert!(!record.is_current(&pki, now));
+        assert!(!record.is_current(&pki.pins()[0], now));
     }
 }

@@ -80,6 +80,7 @@ pub async fn serve(config: Config, stop: impl Future<Output = ()>) -> Result<(),
         secrets_key: None,
         join: None,
         members: None,
+        administration: None,
         audit: config.audit,
         oidc: config.oidc,
         // These components need real nodes.

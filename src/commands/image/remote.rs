@@ -9,6 +9,8 @@ use serde_json::Value;
 use skiff_protocol::image::{IMAGES, Listed, Pruned, REGISTRY, Usage, UsageQuery, repository};
 use tokio::time::timeout;
 
+use crate::kubeconfig::Servers;
+
 const API_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// An error status from a server.
@@ -34,8 +36,8 @@ pub struct Remote {
 
 impl Remote {
     /// Connects, and checks that the server answers and accepts these credentials.
-    pub async fn connect(config: Config) -> Result<Self> {
-        let remote = Self::new(config)?;
+    pub async fn connect(servers: Servers) -> Result<Self> {
+        let remote = Self::new(servers).await?;
         let url = &remote.config.cluster_url;
         match timeout(API_TIMEOUT, remote.send(Method::GET, REGISTRY, Body::empty())).await {
             Ok(Ok(_)) => Ok(remote),
@@ -51,13 +53,12 @@ impl Remote {
         }
     }
 
-    fn new(mut config: Config) -> Result<Self> {
+    async fn new(mut servers: Servers) -> Result<Self> {
         // The read timeout is off because the server answers an upload only at its end.
-        config.read_timeout = None;
-        config.default_retry = false;
+        servers.config.read_timeout = None;
         Ok(Self {
-            client: config.clone().try_into()?,
-            config,
+            client: servers.connect().await?.client(),
+            config: servers.config,
         })
     }
 

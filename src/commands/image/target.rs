@@ -9,7 +9,9 @@ use super::remote::Remote;
 use crate::{
     args::{ImageArgs, ImageCommand},
     choice::{Choice, Client},
-    executor, node,
+    executor,
+    kubeconfig::Servers,
+    node,
     paths::Paths,
     settings::{FixedSettings, NodeArgs},
 };
@@ -36,7 +38,7 @@ impl Scope<'_> {
         !self.choice.is_api_only() && (paths.is_server() || paths.node_kubeconfig().exists())
     }
 
-    async fn choose(&self) -> Result<kube::Config> {
+    async fn choose(&self) -> Result<Servers> {
         let Self { choice, args } = *self;
         ensure!(!args.local, "--local was given");
         let deletes = matches!(
@@ -47,7 +49,7 @@ impl Scope<'_> {
             !deletes || self.is_member() || choice.is_api_only(),
             "it belongs to no cluster, and --kubeconfig names none"
         );
-        choice.config(Client::Images).await
+        choice.servers(Client::Images).await
     }
 
     pub async fn connect(&self) -> Result<Remote> {
@@ -59,15 +61,15 @@ impl Scope<'_> {
         let paths = &self.choice.paths;
         // The store opens only in a process with a single thread, so the choice of the cluster has a runtime
         // of its own.
-        let config = single_threaded(self.choose())?;
-        let is_local = is_member || config.is_err() && !self.choice.is_api_only();
+        let servers = single_threaded(self.choose())?;
+        let is_local = is_member || servers.is_err() && !self.choice.is_api_only();
         let store = if is_local {
             Some(open_store(paths, &NodeArgs::default())?)
         } else {
             None
         };
         executor::runtime()?.block_on(async {
-            let remote = match async { Remote::connect(config?).await }.await {
+            let remote = match async { Remote::connect(servers?).await }.await {
                 Err(error) if !is_local => {
                     return Err(error).context("use the cluster (--local leaves it out)");
                 }

@@ -11,10 +11,15 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use flate2::{Compression, write::GzEncoder};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::status;
+use super::{
+    administration::{self, Query},
+    status,
+};
 use crate::{
+    choice::Choice,
     executor,
     output::{self, say},
     paths::{self, Paths},
@@ -25,14 +30,31 @@ use crate::{
 /// The size at which a log or a list is cut off.
 const MAX_FILE_BYTES: usize = 8 << 20;
 
-#[derive(Default)]
-struct Bundle {
+#[derive(Default, Deserialize, Serialize)]
+pub(super) struct Bundle {
     files: Vec<(String, String)>,
     /// One line for each part that could not be collected.
     missing: String,
 }
 
 impl Bundle {
+    /// Collects the state and the logs of this machine.
+    pub(super) fn of_machine(paths: &Paths) -> Self {
+        let mut bundle = Self::default();
+        bundle.add("host.json", Ok(format!("{:#}\n", host(paths))));
+        logs::collect(paths, &mut bundle);
+        bundle
+    }
+
+    /// Warns of the missing parts, and returns the relative path and the content of each file.
+    fn finish(mut self) -> Vec<(String, String)> {
+        for line in self.missing.lines() {
+            eprintln!("skiff: warning: left out {line}");
+        }
+        self.files.push(("missing.txt".into(), self.missing));
+        self.files
+    }
+
     fn add(&mut self, name: &str, content: Result<String>) {
         match content {
             Ok(text) => self.files.push((name.to_owned(), text)),
@@ -48,14 +70,19 @@ impl Bundle {
 }
 
 /// Writes the archive. A part that is unavailable is named in `missing.txt`, and is no failure.
-pub fn run(paths: &Paths, file: &Path) -> Result<()> {
+pub fn run(choice: &Choice, file: &Path) -> Result<()> {
+    let paths = &choice.paths;
     ensure!(
-        paths::is_marked(&paths.data),
-        "skiff has not run in {:?}: pass the cluster's --data-dir",
+        choice.is_api_only() || paths::is_marked(&paths.data),
+        "skiff has not run in {:?}: pass the cluster's --data-dir or --kubeconfig",
         paths.data
     );
     let target = output::regular_file(file, "give the path of a regular file for the archive")?;
-    let files = collect(paths)?;
+    let files = if choice.is_api_only() {
+        executor::runtime()?.block_on(collect_remote(choice))?
+    } else {
+        collect(paths)?
+    };
     output::save(&target, |out| {
         pack(out, &files).with_context(|| format!("write {target:?}"))
     })?;
@@ -68,17 +95,33 @@ pub fn run(paths: &Paths, file: &Path) -> Result<()> {
 
 /// Returns the relative path and the content of each file of the archive.
 pub fn collect(paths: &Paths) -> Result<Vec<(String, String)>> {
-    let mut bundle = Bundle::default();
-    bundle.add("host.json", Ok(format!("{:#}\n", host(paths))));
-    logs::collect(paths, &mut bundle);
-    if let Err(error) = executor::runtime()?.block_on(objects::collect(paths, &mut bundle)) {
+    let mut bundle = Bundle::of_machine(paths);
+    if let Err(error) = executor::runtime()?.block_on(objects::collect_local(paths, &mut bundle)) {
         bundle.add("API objects", Err(error));
     }
-    for line in bundle.missing.lines() {
-        eprintln!("skiff: warning: left out {line}");
+    Ok(bundle.finish())
+}
+
+/// Returns the files that [`collect`] would on the server that answers. Nothing of this machine is among
+/// them.
+async fn collect_remote(choice: &Choice) -> Result<Vec<(String, String)>> {
+    let servers = administration::connect(choice).await?;
+    let client = servers.client();
+    let mut bundle = Bundle::default();
+    match administration::ask(choice, &client, &Query::Logs).await {
+        Ok(of_server) => {
+            bundle = of_server;
+            say!(
+                "The logs are those of the machine at {}. For another machine's, run this command there.",
+                servers.address()
+            );
+        }
+        Err(error) => bundle.add("logs", Err(error)),
     }
-    bundle.files.push(("missing.txt".into(), bundle.missing));
-    Ok(bundle.files)
+    if let Err(error) = objects::collect(&client, None, &mut bundle).await {
+        bundle.add("API objects", Err(error));
+    }
+    Ok(bundle.finish())
 }
 
 fn host(paths: &Paths) -> Value {

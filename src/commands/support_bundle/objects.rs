@@ -30,24 +30,29 @@ const MESSAGE_REASONS: [&str; 9] = [
 ];
 
 /// Reads the cluster as its administrator, or on a worker the node's own objects as that node.
-pub(super) async fn collect(paths: &Paths, bundle: &mut Bundle) -> Result<()> {
+pub(super) async fn collect_local(paths: &Paths, bundle: &mut Bundle) -> Result<()> {
     let (client, node) = if paths.is_node_only() {
         let node = NodeCredentials::load(paths)?.map(|known| known.node);
         (kubeconfig::node_client(paths).await?, node)
     } else {
         (kubeconfig::client(paths).await?, None)
     };
+    collect(&client, node, bundle).await
+}
+
+/// Reads the whole cluster, or only the objects of `node`.
+pub(super) async fn collect(client: &Client, node: Option<String>, bundle: &mut Bundle) -> Result<()> {
     let version = timeout(REQUEST_TIMEOUT, client.apiserver_version())
         .await
         .context("query the API server")??;
     bundle.add("version.json", Ok(format!("{:#}\n", json!(version))));
     for (plural, field) in [("nodes", "metadata.name"), ("pods", "spec.nodeName")] {
         let selector = node.as_ref().map(|node| format!("{field}={node}"));
-        bundle.add(&format!("{plural}.jsonl"), list(&client, plural, selector).await);
+        bundle.add(&format!("{plural}.jsonl"), list(client, plural, selector).await);
     }
     if node.is_none() {
-        bundle.add("events.jsonl", list(&client, "events", None).await);
-        bundle.add("members.json", member_list(&client).await);
+        bundle.add("events.jsonl", list(client, "events", None).await);
+        bundle.add("members.json", member_list(client).await);
     }
     Ok(())
 }

@@ -8,14 +8,14 @@ use std::{
 use anyhow::{Context as _, Result, anyhow, bail};
 use futures::{AsyncBufReadExt as _, StreamExt as _};
 use http::{Method, Request, header::CONTENT_TYPE};
-use kube::{Client, Config, config::Kubeconfig};
+use kube::Client;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use crate::{
     args::AccessArgs,
     choice::{self, Choice},
-    kubeconfig,
+    kubeconfig::Failover,
     progress::Steps,
 };
 
@@ -27,9 +27,8 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The servers of one cluster.
 pub struct Connection {
-    servers: Vec<(http::Uri, Client)>,
-    /// The number of failed attempts. Each failure selects the next server.
-    failures: Cell<usize>,
+    servers: Failover,
+    client: Client,
     has_answered: Cell<bool>,
     /// The value of `--namespace`.
     pub given_namespace: Option<String>,
@@ -46,18 +45,12 @@ pub fn code(error: &anyhow::Error) -> Option<u16> {
 impl Connection {
     /// Finds the cluster, and checks its release.
     pub async fn open(choice: &Choice, access: &AccessArgs) -> Result<Self> {
-        let file = choice.kubeconfig(choice::Client::Volumes, None).await;
-        let file = file.context("find the cluster (--kubeconfig names one)")?;
-        let chosen = kubeconfig::current_config(&file).await?;
-        let others = other_servers(&file, &chosen).await;
-        let server = |config: Config| Ok((config.cluster_url.clone(), config.try_into()?));
+        let servers = choice.servers(choice::Client::Volumes).await;
+        let servers = servers.context("find the cluster (--kubeconfig names one)")?;
+        let servers = servers.connect().await.context("connect to the cluster")?;
         let api = Self {
-            servers: [chosen]
-                .into_iter()
-                .chain(others)
-                .map(server)
-                .collect::<Result<_>>()?,
-            failures: Cell::new(0),
+            client: servers.client(),
+            servers,
             has_answered: Cell::new(false),
             given_namespace: access.namespace.clone(),
         };
@@ -77,24 +70,20 @@ impl Connection {
         }
     }
 
-    fn server(&self) -> &(http::Uri, Client) {
-        &self.servers[self.failures.get() % self.servers.len()]
-    }
-
     pub fn url(&self) -> &http::Uri {
-        &self.server().0
+        self.servers.url()
     }
 
-    /// Returns a client of the server that answered last.
+    /// Returns a client that makes one attempt at each server.
     pub fn client(&self) -> &Client {
-        &self.server().1
+        &self.client
     }
 
     /// Returns the namespace of `--namespace`, or else of the context.
     pub fn namespace(&self) -> &str {
         self.given_namespace
             .as_deref()
-            .unwrap_or(self.servers[0].1.default_namespace())
+            .unwrap_or(self.client.default_namespace())
     }
 
     /// Returns the node that the user means. A number that is no node's name stands for that node of
@@ -135,12 +124,12 @@ impl Connection {
         let started = Instant::now();
         let mut steps = Steps::default();
         loop {
-            let (url, client) = self.server();
             let request = Request::builder()
                 .method(&method)
                 .uri(path)
                 .header(CONTENT_TYPE, media);
-            let answer = timeout(REQUEST_TIMEOUT, client.request(request.body(body.clone())?)).await;
+            let answer = timeout(REQUEST_TIMEOUT, self.client.request(request.body(body.clone())?)).await;
+            let url = self.url();
             if matches!(answer, Ok(Ok(_) | Err(kube::Error::Api(_)))) {
                 self.has_answered.set(true);
             }
@@ -152,9 +141,7 @@ impl Connection {
                 Ok(answer) => return answer,
                 Err(_) => anyhow!("{url} does not answer"),
             };
-            self.failures.set(self.failures.get() + 1);
-            let is_absent = !self.has_answered.get() && self.failures.get() >= self.servers.len();
-            if is_absent || started.elapsed() > OUTAGE_LIMIT {
+            if !self.has_answered.get() || started.elapsed() > OUTAGE_LIMIT {
                 return Err(error);
             }
             steps.warn("the API server is unavailable");
@@ -181,31 +168,4 @@ impl Connection {
         }
         changed
     }
-}
-
-/// Returns the other contexts that have the current context's user and CA. `skiff kubeconfig` writes such
-/// contexts for the other servers.
-async fn other_servers(file: &Kubeconfig, chosen: &Config) -> Vec<Config> {
-    let user = |name: &str| {
-        file.contexts
-            .iter()
-            .find(|named| named.name == name)?
-            .context
-            .as_ref()?
-            .user
-            .as_ref()
-    };
-    let current = file.current_context.as_deref().and_then(user);
-    let mut others = Vec::new();
-    for named in file.contexts.iter().filter(|named| user(&named.name) == current) {
-        // The other servers are only fallbacks, so a context that cannot be loaded is left out.
-        if let Ok(other) = kubeconfig::config(file, &named.name).await
-            && other.root_cert.is_some()
-            && other.root_cert == chosen.root_cert
-            && other.cluster_url != chosen.cluster_url
-        {
-            others.push(other);
-        }
-    }
-    others
 }

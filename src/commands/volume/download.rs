@@ -21,7 +21,8 @@ use skiff_protocol::{
 use tokio::{runtime::Runtime, time::timeout};
 
 use crate::{
-    executor, kubeconfig,
+    choice::{self, Choice},
+    executor,
     output::{error_chain, printable},
     paths::Paths,
 };
@@ -99,9 +100,12 @@ pub struct RemoteAgents {
 }
 
 impl RemoteAgents {
-    pub fn connect(cluster: &Paths) -> Result<Self> {
+    pub fn connect(choice: &Choice) -> Result<Self> {
         let runtime = executor::local_runtime()?;
-        let client = runtime.block_on(kubeconfig::client(cluster))?;
+        let client = runtime.block_on(async {
+            let servers = choice.servers(choice::Client::Administration).await?;
+            anyhow::Ok(servers.connect().await?.client())
+        })?;
         Ok(Self { client, runtime })
     }
 

@@ -1,5 +1,6 @@
 //! The handlers that the router calls.
 
+pub(crate) mod administration;
 pub(crate) mod gateway_config;
 pub(crate) mod health;
 pub(crate) mod join;

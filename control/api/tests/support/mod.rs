@@ -161,6 +161,7 @@ impl Cluster {
             secrets_key: Some(dir.path().join("secrets.key")),
             join: Some(Arc::new(MockJoin)),
             members: None,
+            administration: None,
             audit: None,
             oidc: None,
             disabled: Vec::new(),

@@ -11,5 +11,6 @@ mod forwarder;
 mod keys;
 mod membership;
 mod quorum;
+mod remote;
 mod virtual_ip;
 pub mod writers;

@@ -148,10 +148,16 @@ fn the_volumes_of_workers_are_saved_and_reach_their_pods_again(user: User) -> Re
     }
     let state = server.home().join("state").display().to_string();
     let included = workers.map(|worker| format!("included the files of default/{}", worker.name()));
-    has(
-        &server.skiff(["backup", &state]).succeeds()?,
-        &included.each_ref().map(String::as_str),
-    )?;
+    // The second backup uses only the API, and is the one that is restored.
+    for flags in [
+        String::new(),
+        format!("--kubeconfig {}", server.kubeconfig().display()),
+    ] {
+        has(
+            &server.skiff(format!("backup {state} {flags}")).succeeds()?,
+            &included.each_ref().map(String::as_str),
+        )?;
+    }
     run(&kept, "echo later >file")?;
 
     let volume = server

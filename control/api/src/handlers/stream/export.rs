@@ -1,5 +1,5 @@
 //! `/skiff/v1/exports/NODE/VOLUME[/archive]`: the description or the files of a volume, from its node. Like
-//! the snapshot, the path is in no default role but the administrators'.
+//! the snapshot, the path is restricted to cluster administrators.
 
 use http::{Request, Response};
 use skiff_protocol::volume::export::SUBJECT;

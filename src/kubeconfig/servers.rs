@@ -1,0 +1,241 @@
+//! Finds the other servers of a kubeconfig's cluster, which must be known before its own server dies.
+//!
+//! The first of these lists that exists counts:
+//! 1. The members that the previous command with this kubeconfig has seen. They are in the user's cache.
+//! 2. The extension that `skiff kubeconfig` adds to the cluster entry. kubectl ignores it.
+//! 3. The contexts that skiff has written for the other servers.
+
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
+
+use anyhow::{Context as _, Result};
+use http::Uri;
+use kube::{Config, config::Kubeconfig};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use skiff_control::pki;
+
+use super::{Failover, USER, merge};
+use crate::{paths, server_url};
+
+/// The extension of a cluster entry that has the `urls` of all servers.
+const EXTENSION: &str = "skiff.dev/servers";
+/// A name in the certificate of every server. Another server must have it, because the cluster's CA also
+/// signs the certificates of nodes, and a node may get the address of a former server.
+const SERVER_NAME: &str = "kubernetes.default.svc";
+/// Bounds the probes of one command.
+const MAX_SERVERS: usize = 16;
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The client settings of a context, and the other addresses at which they may be used.
+pub struct Servers {
+    pub config: Config,
+    others: Vec<Uri>,
+    /// The file that keeps the list of members for the next command.
+    cache: Option<PathBuf>,
+}
+
+impl Servers {
+    /// Returns the servers of a context in any kubeconfig. It contacts none.
+    pub async fn of(file: &Kubeconfig, context: &str) -> Result<Self> {
+        let config = super::config(file, context).await?;
+        let listed = listed(file, context).unwrap_or_else(|| of_contexts(file, context));
+        let cache = cache_path(&config, &listed);
+        // A cache that is missing or unreadable leaves the kubeconfig's list, and the next answer replaces
+        // it.
+        let cached: Option<Vec<String>> = cache
+            .as_ref()
+            .and_then(|path| serde_json::from_slice(&std::fs::read(path).ok()?).ok());
+        Ok(Self::new(config, &cached.unwrap_or(listed), cache))
+    }
+
+    /// Returns the servers of the kubeconfig that this machine's server keeps up to date.
+    pub(super) async fn of_own(file: &Kubeconfig, context: &str) -> Result<Self> {
+        let config = super::config(file, context).await?;
+        Ok(Self::new(config, &of_contexts(file, context), None))
+    }
+
+    fn new(config: Config, urls: &[String], cache: Option<PathBuf>) -> Self {
+        let mut others = Vec::new();
+        if verifies_skiff(&config) {
+            // The loopback address of another machine's file may lead to a restored copy here.
+            let is_usable = |url: &&String| {
+                server_url::authority(url).is_ok()
+                    && (is_on_loopback(&config) || !server_url::is_loopback(url))
+            };
+            let usable = urls
+                .iter()
+                .filter(is_usable)
+                .filter_map(|url| url.parse::<Uri>().ok());
+            others.extend(usable.filter(|url| *url != config.cluster_url).take(MAX_SERVERS));
+        }
+        Self {
+            config,
+            others,
+            cache,
+        }
+    }
+
+    /// Returns a client of all these servers, and notes the current members for the next command.
+    pub async fn connect(&self) -> Result<Failover> {
+        let others = self.others.iter().map(|url| {
+            let mut other = self.config.clone();
+            other.cluster_url = url.clone();
+            other.tls_server_name = Some(SERVER_NAME.into());
+            other
+        });
+        let failover = Failover::new(self.config.clone(), others)?;
+        if let Some(cache) = &self.cache {
+            let client = failover.client_of_one().await?;
+            // The command does not depend on the list. A tenant may not read it, and a home may be read-only.
+            let _ = tokio::time::timeout(MEMBERS_TIMEOUT, remember_members(&client, cache)).await;
+        }
+        Ok(failover)
+    }
+}
+
+async fn remember_members(client: &kube::Client, cache: &std::path::Path) -> Result<()> {
+    let request = http::Request::get(skiff_control::members::MEMBERS_PATH).body(Vec::new())?;
+    let answer: Value = client.request(request).await?;
+    let members = answer["members"].as_array().filter(|all| !all.is_empty());
+    let staying = members
+        .context("no members")?
+        .iter()
+        .filter(|member| member["removing"] != true);
+    let urls = urls_of(staying.filter_map(|member| member["address"].as_str()?.parse().ok()));
+    let text = json!(urls).to_string();
+    if paths::if_present(std::fs::read_to_string(cache))?.as_ref() != Some(&text) {
+        std::fs::create_dir_all(cache.parent().context("no directory")?)?;
+        pki::write_private(cache, &text)?;
+    }
+    Ok(())
+}
+
+/// Returns the URLs of the members with these addresses. A sole member has none, because no other can stand
+/// in.
+pub(super) fn urls_of(members: impl Iterator<Item = SocketAddr>) -> Vec<String> {
+    let urls = Vec::from_iter(members.map(|address| format!("https://{address}")));
+    if urls.len() > 1 { urls } else { Vec::new() }
+}
+
+/// Adds a list of servers to a kubeconfig with one cluster entry.
+pub(super) fn with_list(text: String, urls: &[String]) -> Result<String> {
+    if urls.is_empty() {
+        return Ok(text);
+    }
+    let mut file = merge::parse(&text)?;
+    file["clusters"][0]["cluster"]["extensions"] = json!([{"name": EXTENSION, "extension": {"urls": urls}}]);
+    merge::render(&file)
+}
+
+/// Whether the settings verify servers, and with the CA of a skiff cluster.
+fn verifies_skiff(config: &Config) -> bool {
+    let is_skiff =
+        |roots: &Vec<Vec<u8>>| !roots.is_empty() && roots.iter().all(|der| pki::is_cluster_ca(der));
+    !config.accept_invalid_certs && config.root_cert.as_ref().is_some_and(is_skiff)
+}
+
+fn is_on_loopback(config: &Config) -> bool {
+    server_url::is_loopback(&config.cluster_url.to_string())
+}
+
+/// Returns the cache file of a context; `None` for one on loopback, where the server's own file, a forwarder
+/// or a tunnel leads to the cluster.
+fn cache_path(config: &Config, listed: &[String]) -> Option<PathBuf> {
+    if !verifies_skiff(config) || is_on_loopback(config) {
+        return None;
+    }
+    // A restored cluster has the CA of its original, and perhaps its address. Its kubeconfig differs in the
+    // certificate, and so inherits none of the original's servers.
+    let certificate = &config.auth_info.client_certificate_data;
+    let key = json!([
+        config.cluster_url.to_string(),
+        config.root_cert,
+        certificate,
+        listed
+    ]);
+    let dir = paths::xdg_dir("XDG_CACHE_HOME", ".cache").filter(|dir| dir.is_absolute())?;
+    Some(
+        dir.join("skiff/servers")
+            .join(hex::encode(Sha256::digest(key.to_string()))),
+    )
+}
+
+fn cluster_of<'a>(file: &'a Kubeconfig, context: &str) -> Option<&'a kube::config::Cluster> {
+    let named = file.contexts.iter().find(|named| named.name == context)?;
+    let name = &named.context.as_ref()?.cluster;
+    file.clusters
+        .iter()
+        .find(|named| named.name == *name)?
+        .cluster
+        .as_ref()
+}
+
+/// Returns the list in the extension of a context's cluster.
+fn listed(file: &Kubeconfig, context: &str) -> Option<Vec<String>> {
+    let mut extensions = cluster_of(file, context)?.extensions.iter().flatten();
+    let found = extensions.find(|named| named.name == EXTENSION)?;
+    serde_json::from_value(found.extension["urls"].clone()).ok()
+}
+
+/// Returns the addresses of the contexts that skiff has written together with `context`. A context that the
+/// user has made may lead to a restored copy, which has the same CA and accepts the same user.
+fn of_contexts(file: &Kubeconfig, context: &str) -> Vec<String> {
+    let is_own = |named: &&kube::config::NamedContext| {
+        let entry = named.context.as_ref();
+        entry.is_some_and(|entry| entry.cluster == named.name && entry.user.as_deref() == Some(USER))
+    };
+    let own = file.contexts.iter().filter(is_own);
+    let Some(chosen) = cluster_of(file, context).filter(|_| own.clone().any(|named| named.name == context))
+    else {
+        return Vec::new();
+    };
+    own.filter_map(|named| cluster_of(file, &named.name))
+        .filter(|other| other.certificate_authority_data == chosen.certificate_authority_data)
+        .filter_map(|other| other.server.clone())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use skiff_control::pki::{CLUSTER, Pki, ServerEndpoint};
+
+    use super::*;
+
+    /// Returns a kubeconfig with a context for each URL. The first is the current one.
+    fn kubeconfig(urls: &[&str]) -> String {
+        let dir = tempfile::tempdir().unwrap();
+        let pki = Pki::open(&dir.path().join("pki")).unwrap();
+        let mut servers = Vec::from_iter(urls.iter().map(|url| ServerEndpoint::only(*url)));
+        for (number, server) in servers.iter_mut().enumerate().skip(1) {
+            server.name = format!("host-{number}");
+        }
+        let identity = pki.issue_client(USER, &[]).unwrap();
+        pki::kubeconfig(&pki.ca_pem(), &servers, CLUSTER, USER, &identity)
+    }
+
+    async fn others(text: &str) -> Vec<String> {
+        let servers = Servers::of(&Kubeconfig::from_yaml(text).unwrap(), CLUSTER)
+            .await
+            .unwrap();
+        Vec::from_iter(servers.others.iter().map(|url| url.host().unwrap().to_owned()))
+    }
+
+    #[tokio::test]
+    async fn listed_servers_count_only_with_tls_that_the_clusters_ca_verifies() {
+        let urls = ["https://a:1", "https://b:1", "http://c:1", "https://127.0.0.1:1"].map(str::to_owned);
+        let text = with_list(kubeconfig(&["https://a:1"]), &urls).unwrap();
+        assert_eq!(others(&text).await, ["b"]);
+        let mut unverified = merge::parse(&text).unwrap();
+        unverified["clusters"][0]["cluster"]["insecure-skip-tls-verify"] = true.into();
+        assert!(others(&merge::render(&unverified).unwrap()).await.is_empty());
+    }
+
+    #[tokio::test]
+    async fn only_the_contexts_that_skiff_has_written_are_other_servers() {
+        let text = kubeconfig(&["https://a:1", "https://b:1", "https://copy:1"]);
+        assert_eq!(others(&text).await, ["b", "copy"]);
+        let mut edited = merge::parse(&text).unwrap();
+        edited["contexts"][2]["name"] = "drill".into();
+        assert_eq!(others(&merge::render(&edited).unwrap()).await, ["b"]);
+    }
+}
