@@ -13,6 +13,7 @@ mod commands;
 mod earlier_releases;
 mod envtest;
 mod executor;
+mod health;
 mod host;
 mod join;
 mod kind;
@@ -100,7 +101,7 @@ fn run(invocation: &Invocation) -> Result<i32> {
         eprintln!("skiff: {notice}");
     }
     match command {
-        Command::Up { args, start } => up::run(paths, args, given, start.forget_flags),
+        Command::Up { args, start, yes } => up::run(paths, args, given, start.forget_flags, *yes),
         Command::Clusters(args) => clusters::run(paths, args),
         Command::Config(args) => config::run(paths, selectors, file, given, args),
         Command::Node(action) => commands::node::run(paths, action),

@@ -21,7 +21,7 @@ use crate::{
     controllers::ControllerApi,
     join::Signer,
     later_policies::LaterPolicies,
-    members::{Membership, identity::Identity, record, version::Version, virtual_ip},
+    members::{Membership, health, identity::Identity, record, version::Version, virtual_ip},
     peers::Peers,
     pki::{MinTls, Pki, ServingCertificate, Tls},
     threads::Threads,
@@ -139,6 +139,11 @@ pub async fn start(mut config: Config) -> Result<Member> {
     let mut names = CertificateNames::take_from(&mut config);
     let (serving, tls) =
         ServingCertificate::start(&pki, names.current(config.advertise.ip()), config.min_tls, now)?;
+    membership.report_on(health::Sources {
+        store_dir: config.data_dir.join("store"),
+        serving: serving.clone(),
+        to_members: tls_to_members.clone(),
+    });
     let tasks = Tasks::default();
     spawn_store_tasks(&config, &tasks, &store, &membership)?;
 
@@ -289,6 +294,8 @@ fn spawn_store_tasks(
     tasks.spawn_until_stop(membership.clone().follow(data_dir, identity));
     tasks.spawn_until_stop(membership.clone().announce(config.host.clone(), key));
     tasks.spawn_until_stop(membership.clone().lead());
+    tasks.spawn_until_stop(membership.clone().follow_deleted_nodes());
+    tasks.spawn_essential_until_stop("health", membership.clone().watch_health());
     Ok(())
 }
 
@@ -367,6 +374,11 @@ impl Member {
     /// reports its death.
     pub fn tasks(&self) -> &Tasks {
         &self.tasks
+    }
+
+    /// Returns this member's part in the membership.
+    pub fn membership(&self) -> Arc<Membership> {
+        self.membership.clone()
     }
 
     /// Subscribes to the list of control plane members.

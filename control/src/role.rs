@@ -12,6 +12,8 @@ pub(crate) use skiff_protocol::names::node::{CONTROL_PLANE as LABEL, SERVER};
 use skiff_resources::Part;
 use skiff_store::{Store, key};
 
+use crate::members::deleted_nodes;
+
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A node on the same machine as a server.
@@ -25,14 +27,14 @@ pub struct LocalNode {
 /// Looks up the [`LocalNode`], which may join at any time.
 pub type FindLocalNode = Box<dyn Fn() -> Option<LocalNode> + Send + Sync>;
 
-/// Keeps the label on the local node. Never returns.
+/// Keeps the label on the local node, and this member's link to it. Never returns.
 pub(crate) async fn keep(store: Store, registry: Registry, member: u64, find: FindLocalNode) {
     loop {
         let revision = store.revision();
         let node = find();
         let prefix = key::object("", "nodes", "", node.as_ref().map_or("", |node| &node.name));
         let labelled = match &node {
-            Some(node) => label(&registry, node, &member.to_string()).await,
+            Some(node) => claim(&store, &registry, node, member).await,
             None => Ok(()),
         };
         // A watch that fails is opened again after a delay.
@@ -48,6 +50,11 @@ pub(crate) async fn keep(store: Store, registry: Registry, member: u64, find: Fi
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
+}
+
+async fn claim(store: &Store, registry: &Registry, node: &LocalNode, member: u64) -> Result<(), Status> {
+    label(registry, node, &member.to_string()).await?;
+    Ok(deleted_nodes::link(store, member, node).await?)
 }
 
 async fn label(registry: &Registry, node: &LocalNode, member: &str) -> Result<(), Status> {

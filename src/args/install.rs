@@ -16,6 +16,9 @@ pub enum InstallCommand {
         /// Run no pods on this machine
         #[arg(long)]
         no_node: bool,
+        /// Restart the server without asking, even if that loses the quorum
+        #[arg(long, short)]
+        yes: bool,
         #[command(flatten)]
         common: InstallArgs,
         #[command(flatten)]

@@ -41,6 +41,9 @@ pub enum NodeAction {
         /// Seconds after which the remaining pods are killed
         #[arg(long, default_value_t = 60, value_name = "SECONDS")]
         timeout: u64,
+        /// Do not ask, even if the other servers lose their quorum
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Disconnect nodes and kill their processes, without notice to the cluster
     Kill {

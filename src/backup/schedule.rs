@@ -5,14 +5,19 @@ use std::{
     fs::File,
     io::{self, Write},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, Result, ensure};
 use jiff::Timestamp;
 use prometheus_client::metrics::gauge::Gauge;
 use rustix::fs::Access;
-use skiff_control::{Store, member::Member, pki::Pki};
+use skiff_control::{
+    Store,
+    member::Member,
+    members::{BackupState, Membership},
+    pki::Pki,
+};
 
 use super::{
     Manifest, block_on, destination::Destination, encryption, history::BackupHistory, s3::Remote,
@@ -125,13 +130,14 @@ impl Schedule {
             );
         });
         let store = member.store();
+        let membership = member.membership();
         member
             .tasks()
-            .spawn_essential_thread("backup", move || self.run(&store, &pki, &gauges))
+            .spawn_essential_thread("backup", move || self.run(&store, &pki, &gauges, &membership))
             .context("start the backup thread")
     }
 
-    fn run(&self, store: &Store, pki: &Pki, gauges: &Gauges) {
+    fn run(&self, store: &Store, pki: &Pki, gauges: &Gauges, membership: &Membership) {
         // A disk that is missing at boot must not keep the control plane down.
         if let Err(error) = self.check() {
             tracing::warn!(error = error_chain(&error), "scheduled backups will fail");
@@ -139,7 +145,7 @@ impl Schedule {
         let mut history = BackupHistory::open(&self.paths, self.destination.name());
         // A store of unknown age gets its first backup at once.
         let created = store_origin::created(&self.paths).unwrap_or(Timestamp::UNIX_EPOCH);
-        let publish = |history: &BackupHistory| {
+        let publish = |history: &BackupHistory, due_since: Option<Instant>| {
             let last = history.status.last_success;
             let since = last.unwrap_or(created);
             let delay = time_until_due(self.interval, created, last, since);
@@ -148,8 +154,14 @@ impl Schedule {
                 .due
                 .set(since.as_second().saturating_add_unsigned(delay.as_secs()));
             gauges.failed.set(history.status.error.is_some().into());
+            membership.note_backups(BackupState {
+                last_success: last,
+                due_since,
+                has_failed: history.status.error.is_some(),
+            });
         };
-        publish(&history);
+        let mut due_since = None;
+        publish(&history, due_since);
         loop {
             let mut pause = time_until_due(
                 self.interval,
@@ -160,17 +172,22 @@ impl Schedule {
             let mut has_changed = history.refresh_origin(&self.paths);
             if pause.is_zero() || history.predates(pki.stage()) {
                 has_changed = true;
-                if let Err(error) = self.take(store, pki, &mut history) {
-                    let error = error_chain(&error);
-                    tracing::warn!(%error, "scheduled backup failed");
-                    history.status.error = Some(error);
+                due_since.get_or_insert_with(Instant::now);
+                publish(&history, due_since);
+                match self.take(store, pki, &mut history) {
+                    Ok(()) => due_since = None,
+                    Err(error) => {
+                        let error = error_chain(&error);
+                        tracing::warn!(%error, "scheduled backup failed");
+                        history.status.error = Some(error);
+                    }
                 }
                 pause = self.interval;
             }
             if has_changed && let Err(error) = history.save(&self.paths) {
                 tracing::warn!(%error, "failed to record the outcome of a backup");
             }
-            publish(&history);
+            publish(&history, due_since);
             std::thread::sleep(pause.min(CHECK_INTERVAL));
         }
     }

@@ -72,6 +72,9 @@ pub enum Command {
         args: UpArgs,
         #[command(flatten)]
         start: StartArgs,
+        /// Restart the server with a new binary without asking, even if that loses the quorum
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Stop skiff on this machine: services, pods, networks, mounts
     Down(PurgeArgs),

@@ -5,7 +5,7 @@ use skiff_node_agent::Stopping;
 use skiff_support::remedy;
 
 use crate::{
-    local_nodes, monitor, node,
+    health, local_nodes, monitor, node,
     output::say,
     paths::{IN_DATA, IN_RUN, Paths, check_own, exists, is_marked, named, remove},
     process,
@@ -22,7 +22,7 @@ pub fn run(paths: &Paths, args: &PurgeArgs) -> Result<()> {
         && id != topology::NodeId::FIRST
         && !args.purge
     {
-        return super::node::down(&cluster, id);
+        return super::node::down(&cluster, id, args.yes);
     }
     // Services without their data would start a new cluster at the next boot.
     match args.purge {
@@ -49,6 +49,10 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
     );
     let has_layout = topology::Layout::exists(&paths.data);
     let has_data = is_marked(&paths.data) || !topology::Node::others(paths).is_empty();
+    // A cluster of local nodes stops as a whole.
+    if !has_layout && !args.yes {
+        health::confirm_stop(paths, [paths])?;
+    }
     let consent = Consent::obtain(paths, args)?;
     let other_nodes = local_nodes::remove::Purge::prepare(paths, args)?;
     paths.secure_run_dir()?;

@@ -99,6 +99,9 @@ pub fn install(
     // The default run directory may have appeared with lingering.
     let run_dir = selectors.run_dir.clone().map(|given| given.value);
     let paths = &Paths::resolve(Some(paths.data.clone()), run_dir)?;
+    if matches!(command, InstallCommand::Server { yes: false, .. }) {
+        confirm_restart(paths, &units)?;
+    }
     paths.create()?;
     let has_joined = match plan.server {
         Some(server) => {
@@ -334,6 +337,20 @@ fn join_as_node(paths: &Paths, plan: &Plan<'_>, name: &str) -> Result<bool> {
     Ok(true)
 }
 
+/// Asks for confirmation if [`apply`] will restart a server that the quorum needs.
+fn confirm_restart(paths: &Paths, units: &[(&'static str, String)]) -> Result<()> {
+    for (unit, text) in units.iter().filter(|(unit, _)| *unit == SERVER) {
+        if systemd::read(unit)?.as_ref() != Some(text) || !runs_our_program(paths, "server") {
+            crate::health::confirm_stop(paths, [paths])?;
+        }
+    }
+    Ok(())
+}
+
+fn runs_our_program(paths: &Paths, role: &'static str) -> bool {
+    process::running(&paths.run, role).any(process::Process::has_our_program)
+}
+
 /// Writes and enables the units, and starts those that are changed or stopped. Returns their names.
 fn apply(paths: &Paths, units: &[(&'static str, String)], has_joined: bool) -> Result<Vec<&'static str>> {
     let dir = systemd::unit_dir()?;
@@ -353,7 +370,7 @@ fn apply(paths: &Paths, units: &[(&'static str, String)], has_joined: bool) -> R
             continue;
         }
         let role = if *unit == SERVER { "server" } else { "agent" };
-        let is_current = process::running(&paths.run, role).any(process::Process::has_our_program);
+        let is_current = runs_our_program(paths, role);
         daemons.push(*unit);
         restarted.extend((is_changed || has_joined || !is_current).then_some(*unit));
     }

@@ -34,8 +34,9 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
         NodeAction::Start { list, timeout } => change(cluster, |layout, state| {
             start_nodes(cluster, &layout, state, &list.nodes, seconds(timeout))
         }),
-        NodeAction::Stop { list, timeout } => change(cluster, |layout, mut state| {
+        NodeAction::Stop { list, timeout, yes } => change(cluster, |layout, mut state| {
             let nodes = layout.select(cluster, &list.nodes)?;
+            confirm_stop(cluster, &nodes, *yes)?;
             stop::shut_down(cluster, &mut state, &nodes, seconds(timeout))?;
             report(&nodes, "stopped");
             Ok(())
@@ -64,16 +65,24 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
 }
 
 /// Stops one node and cleans up after its pods, whether or not the cluster runs.
-pub fn down(cluster: &Paths, id: NodeId) -> Result<()> {
+pub fn down(cluster: &Paths, id: NodeId, yes: bool) -> Result<()> {
     let nodes = [Node::new(cluster, id)];
     match topology::is_running(cluster) {
         true => change(cluster, |_, mut state| {
+            confirm_stop(cluster, &nodes, yes)?;
             stop::shut_down(cluster, &mut state, &nodes, monitor::STOP_TIMEOUT)
         })?,
         false => stop::halt(&nodes, Stopping::Graceful)?,
     }
     report(&nodes, "stopped");
     Ok(())
+}
+
+fn confirm_stop(cluster: &Paths, nodes: &[Node], yes: bool) -> Result<()> {
+    if yes {
+        return Ok(());
+    }
+    crate::health::confirm_stop(cluster, nodes.iter().map(|node| &node.paths))
 }
 
 /// Runs `work` on a running cluster.

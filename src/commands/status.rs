@@ -54,6 +54,7 @@ struct Cluster {
     /// The administrator's kubeconfig, if the cluster has a server on this machine.
     kubeconfig: Option<PathBuf>,
     members: Value,
+    health: skiff_health::Health,
     /// The virtual IPs, each with its `address` and the ID of the `member` that holds it.
     #[serde(rename = "virtualIPs", skip_serializing_if = "Vec::is_empty")]
     virtual_ips: Vec<Value>,
@@ -140,7 +141,7 @@ struct PodCount {
     ready: usize,
 }
 
-/// Prints processes, nodes and pods. Fails if the cluster is down or a node is not ready.
+/// Prints processes, nodes and pods. Fails if the cluster is down or not healthy, or a node is not ready.
 pub fn run(choice: &Choice, args: &FormatArgs) -> Result<()> {
     let reported = report(choice, args);
     if choice.is_api_only() {
@@ -267,7 +268,9 @@ fn report(choice: &Choice, args: &FormatArgs) -> Result<()> {
         .map(|node| node.name.as_str())
         .collect();
     ensure!(missing.is_empty(), "not ready: {}", missing.join(", "));
-    Ok(())
+    cluster.map_or(Ok(()), |cluster| {
+        crate::health::require_no_finding(&cluster.health)
+    })
 }
 
 pub(super) fn services(paths: &Paths) -> Vec<Service> {
@@ -295,6 +298,7 @@ async fn ask(choice: &Choice, server: &mut Option<ServerStatus>) -> Result<Clust
     let client = servers.client();
     let version = client.apiserver_version().await.context("query the API server")?;
     let members = members::ask(&client).await?;
+    let health = crate::health::ask_with_quorum(&client).await?;
     if choice.is_api_only() {
         match administration::ask(choice, &client, &Query::Server).await {
             Err(error) if error.is::<administration::EarlierRelease>() => {
@@ -330,6 +334,7 @@ async fn ask(choice: &Choice, server: &mut Option<ServerStatus>) -> Result<Clust
         server: servers.address(),
         kubeconfig: choice.server_paths().map(Paths::admin_kubeconfig),
         members: members["members"].clone(),
+        health,
         virtual_ips,
         images_at_risk,
         volumes,
@@ -480,6 +485,7 @@ fn print_cluster(cluster: &Cluster) {
         say!("volume   {}", printable(&note));
     }
     print_unprotected(&cluster.unprotected_claims);
+    crate::health::print(&cluster.health);
 }
 
 fn print_unprotected(claims: &[String]) {

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Starts any process that is not running yet, waits until the node is ready, and prints the next steps.
-pub fn run(paths: &Paths, args: &UpArgs, given: &GivenSettings, forget_flags: bool) -> Result<()> {
+pub fn run(paths: &Paths, args: &UpArgs, given: &GivenSettings, forget_flags: bool, yes: bool) -> Result<()> {
     let begin = Instant::now();
     let [monitor, server, agent] = process::ROLES.map(|role| process::surviving(&paths.run, role));
     let layout = topology::Layout::resolve(paths, &args.size)?;
@@ -69,6 +69,9 @@ pub fn run(paths: &Paths, args: &UpArgs, given: &GivenSettings, forget_flags: bo
     }
     if lacks_server && !has_store {
         check::require_node(paths)?;
+    }
+    if matches!(phase, Phase::Outdated) && !yes {
+        crate::health::confirm_stop(paths, [paths])?;
     }
     paths.create()?;
     let is_new = FixedSettings::read(&paths.data)?.is_none();

@@ -21,9 +21,10 @@ pub struct PurgeArgs {
     /// Remove all data too: objects, images, volumes, keys
     #[arg(long)]
     pub purge: bool,
-    /// With --purge: delete all persistent volumes of this node without asking. A script without it keeps
-    /// those with the policy Retain, and all on a worker or one of several servers
-    #[arg(long, short, requires = "purge")]
+    /// Do not ask, even if the other servers lose their quorum. With --purge: delete all persistent volumes
+    /// of this node. A script without it keeps those with the policy Retain, and all on a worker or one of
+    /// several servers
+    #[arg(long, short)]
     pub yes: bool,
 }
 

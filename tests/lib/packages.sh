@@ -242,6 +242,17 @@ bypass_kubectl_dispatcher() {
     mkdir -p "$dir" && ln -sf "$program" "$dir/kubectl" && export PATH=$dir:$PATH
 }
 
+# use_promtool: appends Debian's promtool to PATH, unless one is there. It is unpacked, because in Debian 12 its package
+# would start a service.
+use_promtool() {
+    local dir package=promtool
+    if command -v promtool >/dev/null; then return 0; fi
+    [ "$(os_release ID)" = debian ] || return 1
+    [ "$(os_release VERSION_ID)" != 12 ] || package=prometheus
+    dir=$(unpacked_dir)/prometheus
+    unpack_alone "$dir" "$package" && export PATH=$PATH:$dir/usr/bin
+}
+
 # The Debian packages of tests/oci/engines, tests/oci/crun-suite and .ci/lint.
 engine_packages=(podman buildah containerd busybox-static umoci uidmap)
 crun_suite_packages=(crun gcc libc6-dev libseccomp-dev dpkg-dev python3)

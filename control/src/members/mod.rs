@@ -1,6 +1,8 @@
 //! Control plane membership: joining, leaving, and the leader's reconciliation of the Raft group with the
 //! records (`record.rs`). [`plan::next`] decides each step.
 
+pub(crate) mod deleted_nodes;
+pub(crate) mod health;
 pub mod identity;
 mod keys;
 mod nodes;
@@ -12,6 +14,7 @@ mod tokens;
 pub mod version;
 pub mod virtual_ip;
 
+pub use health::BackupState;
 pub use requests::{JoinAnswer, JoinRequest};
 pub use skiff_api::members::MEMBERS_PATH;
 
@@ -57,6 +60,7 @@ pub struct Membership {
     revocations: watch::Sender<u64>,
     /// Held while keys are adopted, so that no caller goes on while only some of them are in force.
     key_adoption: tokio::sync::Mutex<()>,
+    health: health::Checks,
 }
 
 impl Membership {
@@ -73,6 +77,7 @@ impl Membership {
             known: watch::Sender::default(),
             revocations: watch::Sender::new(0),
             key_adoption: tokio::sync::Mutex::default(),
+            health: health::Checks::default(),
         })
     }
 

@@ -2,12 +2,10 @@
 //!
 //! The plan is level-triggered: a new leader continues from the current state, wherever the last one stopped.
 
+use skiff_health::{MAX_LAG, majority};
 use skiff_store::{Members, Progress};
 
 use super::record::Record;
-
-/// How many entries a learner may lag when it is promoted: few enough to catch up unnoticed.
-const CAUGHT_UP: u64 = 1000;
 
 /// The inputs of the plan.
 pub struct View<'a> {
@@ -58,7 +56,7 @@ pub fn next(view: &View<'_>) -> Option<Step> {
         let is_learner = view.members.learners.contains(&record.id);
         let caught_up = matched(view, view.me)
             .zip(matched(view, record.id))
-            .is_some_and(|(mine, theirs)| theirs > 0 && theirs + CAUGHT_UP >= mine);
+            .is_some_and(|(mine, theirs)| theirs > 0 && theirs + MAX_LAG >= mine);
         if is_learner
             && caught_up
             && (view.is_alive)(record.id)
@@ -73,10 +71,6 @@ pub fn next(view: &View<'_>) -> Option<Step> {
 fn matched(view: &View<'_>, id: u64) -> Option<u64> {
     let progress = view.progress.iter().find(|progress| progress.member == id)?;
     Some(progress.matched)
-}
-
-fn majority(voters: usize) -> usize {
-    voters / 2 + 1
 }
 
 /// Whether the group keeps its quorum with one more voter.

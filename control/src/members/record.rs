@@ -247,6 +247,7 @@ pub async fn forget(store: &Store, record: &Record) -> Result<(), Error> {
         ops: vec![
             Op::Delete(key_of(record.id), None),
             Op::Delete(super::keys::has_key(record.id), None),
+            Op::Delete(super::deleted_nodes::link_key(record.id), None),
             Op::Put(removed_key(&record.key), value(&record.id)),
         ],
     };

@@ -14,6 +14,7 @@ use skiff_schema::parse_json;
 
 use super::{
     Membership, conflict,
+    health::REPORT_PATH,
     record::{self, AddError},
     tasks::POLL_INTERVAL,
 };
@@ -70,6 +71,8 @@ impl Membership {
         let rest = path.strip_prefix(MEMBERS_PATH).unwrap_or_default();
         match (method, rest.trim_matches('/')) {
             (&Method::GET, "") => self.list().await,
+            (&Method::GET, _) if path == skiff_health::PATH => Ok(json!(*self.health().await?)),
+            (&Method::GET, _) if path == REPORT_PATH => Ok(json!(self.own_report().await?)),
             (&Method::POST, "rotate-secrets-key") => {
                 let count = self.registry().await?.rotate_secrets_key().await?;
                 Ok(json!({ "secrets": count }))
@@ -155,14 +158,20 @@ impl Membership {
         serde_json::to_value(answer).map_err(Status::internal)
     }
 
-    async fn list(&self) -> Result<Value, Status> {
-        let leader = self.store.leadership().borrow().clone();
-        if let Some(id) = leader.leader.filter(|id| *id != self.me()) {
+    /// Lists the members as the leader sees them, or else as this member does.
+    pub(super) async fn list(&self) -> Result<Value, Status> {
+        let leader = self.store.leadership().borrow().leader;
+        if let Some(id) = leader.filter(|id| *id != self.me()) {
             match self.peers.ask(id, Method::GET, MEMBERS_PATH, Bytes::new()).await {
                 Ok(value) => return Ok(value),
                 Err(error) => tracing::debug!(%error, "asking the leader for the members"),
             }
         }
+        Ok(self.own_list())
+    }
+
+    pub(super) fn own_list(&self) -> Value {
+        let leader = self.store.leadership().borrow().clone();
         let members = self.store.members().borrow().clone();
         let progress = self.store.progress();
         let newest = progress.iter().map(|p| p.matched).max();
@@ -188,10 +197,10 @@ impl Membership {
                 })
             })
             .collect();
-        Ok(json!({
+        json!({
             "members": list, "term": leader.term, "leader": leader.leader, "asked": self.me(),
             "logFormat": self.store.log_format(), "virtualIPs": super::virtual_ip::describe(&self.store),
-        }))
+        })
     }
 
     /// Waits for the registry: the API server accepts requests shortly before the registry is set.

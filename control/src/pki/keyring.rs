@@ -66,6 +66,8 @@ pub(super) struct Ca {
     /// The CA's key identifier, as it appears in the certificates that the CA signs.
     key_id: String,
     pub generation: u64,
+    /// The end of the CA's validity, in seconds since the epoch.
+    pub expiry: i64,
 }
 
 pub(super) struct Keyring {
@@ -221,6 +223,7 @@ fn ca(block: &pem::Pem) -> Result<Ca, String> {
         key: super::der_pin(certificate.public_key().raw),
         key_id: key_id.unwrap_or_default(),
         generation: number.unwrap_or(FIRST),
+        expiry: certificate.validity().not_after.timestamp(),
     })
 }
 

@@ -103,6 +103,11 @@ impl Tls {
         self.client.read().clone()
     }
 
+    /// Returns the end of the certificate's validity, in seconds since the epoch.
+    pub(crate) fn expiry(&self) -> Result<i64, PkiError> {
+        self.holder.0.expiry()
+    }
+
     /// See [`super::ServingCertificate::renew_if_due`].
     ///
     /// # Errors

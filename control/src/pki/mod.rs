@@ -154,6 +154,11 @@ impl Pki {
         self.keyring().bundle()
     }
 
+    /// Returns the end of the signing CA's validity, in seconds since the epoch.
+    pub(crate) fn ca_expiry(&self) -> i64 {
+        self.keyring().trusted[0].expiry
+    }
+
     /// Subscribes to [`Pki::ca_pem`], which changes at each step of a rotation.
     pub fn follow_ca(&self) -> watch::Receiver<String> {
         self.ca.subscribe()

@@ -52,6 +52,15 @@ impl RenewableCertificate {
         self.current.read().key.clone()
     }
 
+    /// Returns the end of the certificate's validity, in seconds since the epoch.
+    pub(super) fn expiry(&self) -> Result<i64, PkiError> {
+        let key = self.get();
+        let der = key.end_entity_cert().map_err(PkiError::Tls)?;
+        let (_, certificate) = x509_parser::parse_x509_certificate(der)
+            .map_err(|error| PkiError::Tls(rustls::Error::General(error.to_string())))?;
+        Ok(certificate.validity().not_after.timestamp())
+    }
+
     /// Makes the next check replace the certificate.
     pub(super) fn make_due(&self) {
         self.current.write().ends = SystemTime::UNIX_EPOCH;

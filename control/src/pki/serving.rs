@@ -84,6 +84,11 @@ impl ServingCertificate {
         Ok((serving, Arc::new(config)))
     }
 
+    /// Returns the end of the certificate's validity, in seconds since the epoch.
+    pub(crate) fn expiry(&self) -> Result<i64, PkiError> {
+        self.current.expiry()
+    }
+
     /// Sets the names of the certificate. If they have changed, the next [`Self::renew_if_due`] replaces it.
     pub fn set_names(&self, names: Vec<String>) {
         if *self.names.read() != names {

@@ -1,8 +1,8 @@
-//! Checks nodes, volume claims, and the backups and the manifests folder of the control plane.
+//! Checks nodes, volume claims, and the control plane.
 
 use std::time::Duration;
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use serde_json::{Value, json};
 use skiff_protocol::{names::local_volume::PROVISIONER, volume::CopyKind};
 use skiff_volume_plan::{
@@ -13,15 +13,13 @@ use skiff_volume_plan::{
 use super::{Case, Report, Subject, Text, binding, is_recent};
 use crate::{
     api::{CLAIMS, NODES, Resource},
-    format,
+    format, health,
     object::{Object as _, Tone},
     remedies,
 };
 
 const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 const METRICS_POLL: Duration = Duration::from_secs(15);
-/// A backup is late only after this time, which its upload may take.
-const BACKUP_GRACE: SignedDuration = SignedDuration::from_hours(1);
 
 pub fn nodes(case: &Case, report: &mut Report) {
     for node in case.of(&NODES) {
@@ -162,8 +160,8 @@ fn volume(case: &Case, claim: &Subject, report: &mut Report) {
     }
 }
 
-/// Checks the metrics of the server that answers. A server has those of backups and manifests only if it uses
-/// them.
+/// Checks the cluster's health, and the metrics of the server that answers. A server has those of a restore
+/// and of manifests only if it uses them.
 pub fn control_plane(case: &Case, report: &mut Report) {
     if case.root.is_some() {
         return;
@@ -180,7 +178,7 @@ pub fn control_plane(case: &Case, report: &mut Report) {
     });
     let gauges = case
         .evidence
-        .read("cluster backups from /metrics", gauges)
+        .read("manifests and restores from /metrics", gauges)
         .unwrap_or_default();
     let subject = Subject {
         resource: Resource::new("", ""),
@@ -188,7 +186,8 @@ pub fn control_plane(case: &Case, report: &mut Report) {
         object: json!({}).into(),
     };
     manifests(case, &subject, &gauges, report);
-    backups(&subject, &gauges, report);
+    restore(&subject, &gauges, report);
+    health::check(case, &subject, report);
 }
 
 fn manifests(case: &Case, subject: &Subject, gauges: &Value, report: &mut Report) {
@@ -204,31 +203,11 @@ fn manifests(case: &Case, subject: &Subject, gauges: &Value, report: &mut Report
     }
 }
 
-fn backups(subject: &Subject, gauges: &Value, report: &mut Report) {
-    // Scheduled backups fail for this same reason.
+fn restore(subject: &Subject, gauges: &Value, report: &mut Report) {
     if gauges.int("backup_awaits_confirmation") > 0 {
         let why = "The restored cluster waits to be confirmed as the original's successor. Until then it writes nothing \
                    to the original's backups or audit log, orders no certificates, and announces no virtual IP or \
                    pool address.";
         report.add(subject, Tone::Warn, "RestoreUnconfirmed", why);
-        return;
     }
-    let time = |name| {
-        Timestamp::from_second(gauges.int(name))
-            .ok()
-            .filter(|time| !time.is_zero())
-    };
-    let (reason, what) = match time("backup_due_timestamp_seconds") {
-        _ if gauges.int("backup_failed") > 0 => ("BackupFailed", "failed".to_owned()),
-        Some(due) if Timestamp::now().duration_since(due) > BACKUP_GRACE => {
-            ("BackupLate", format!("was due {} ago", format::age(Some(due))))
-        }
-        _ => return,
-    };
-    let last = match time("backup_last_success_timestamp_seconds") {
-        None => "none has succeeded".to_owned(),
-        last => format!("the last good one is {} old", format::age(last)),
-    };
-    let why = format!("A scheduled backup {what}, and {last}. Run `skiff status` on the server.");
-    report.add(subject, Tone::Warn, reason, Text::marked(&why));
 }

@@ -18,6 +18,7 @@ mod cluster;
 mod deletions;
 mod evidence;
 pub mod format;
+mod health;
 mod history;
 mod logs;
 pub mod object;

@@ -44,6 +44,12 @@ pub(super) async fn diagnose_target(
             "PersistentVolumeClaim"
         ]
     )]);
+    // As in Kubernetes, skiff's own paths are missing unless a test answers them.
+    for path in ["health", "members"] {
+        if answers[path].is_null() {
+            answers[path] = 404.into();
+        }
+    }
     // Only the tests of policies have answers for these kinds.
     let has_policies = answers["networkpolicies"].is_array();
     let [networking, gateway_api]: [&[&str]; 2] = match has_policies {
@@ -119,10 +125,10 @@ async fn problems_are_explained_grouped_and_ranked() {
         pod("b", "b", &crashing()),
         starting,
     ];
-    let due = jiff::Timestamp::now().as_second() - 3 * 3600;
-    let metrics = format!("skiff_backup_failed 0\nskiff_backup_due_timestamp_seconds {due}\n");
+    let late =
+        json!({"reason": "BackupLate", "subject": {"member": 1}, "message": "It is late.", "remedy": ""});
     assert_eq!(
-        diagnose(json!({"pods": pods, "services": [service("a"), service("z")], "log": "up\n\x1b[1;31mfull\n\x1b[0m\n", "metrics": metrics})).await,
+        diagnose(json!({"pods": pods, "services": [service("a"), service("z")], "log": "up\n\x1b[1;31mfull\n\x1b[0m\n", "health": {"findings": [late]}})).await,
         [
             "Pod b: CrashLoopBackOff",
             "  Container main ran out of memory (3 restarts).",
@@ -134,7 +140,7 @@ async fn problems_are_explained_grouped_and_ranked() {
             "Service z: NoEndpoints",
             "  No pod matches its selector app=z.",
             "Control plane: BackupLate",
-            "  A scheduled backup was due 3h ago, and none has succeeded. Run `skiff status` on the server.",
+            "  It is late.",
             "Still starting: 1 pod.",
         ]
     );

@@ -107,6 +107,14 @@ fn node_table(cx: &Context, nodes: &Collection) -> Html {
     }
 }
 
+fn tolerated_failures(cx: &Context) -> Option<u64> {
+    let health = cx.document(skiff_health::PATH, FAST_POLL);
+    if health.failure.is_some() {
+        return None;
+    }
+    health.data["quorum"]["toleratedFailures"].as_u64()
+}
+
 fn members(cx: &Context) -> Html {
     let answer = cx.document("/skiff/v1/members", FAST_POLL);
     if matches!(answer.failure, Some(Failure::Forbidden(_) | Failure::NotFound(_))) {
@@ -132,6 +140,7 @@ fn members(cx: &Context) -> Html {
     };
     let table = html! {
         (widgets::plain_table(&["Name", "State", "Role", "Address", "Entries behind", "Version"], rows))
+        @if let Some(count) = tolerated_failures(cx) { p.note { "Further failures that the quorum survives: " (count) } }
         @if let Some(failure) = &answer.failure { p.note { "Out of date: " (failure) } }
     };
     card("Raft members", widgets::unavailable(&answer).unwrap_or(table))

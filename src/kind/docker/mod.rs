@@ -281,7 +281,7 @@ fn stop(node: &Node, timeout: Option<u64>) -> Result<()> {
         return Ok(());
     }
     let mut stop = node.cluster.skiff();
-    stop.args(["node", "stop", &node.number.to_string()]);
+    stop.args(["node", "stop", "--yes", &node.number.to_string()]);
     cluster::run(stop.arg(format!("--timeout={}", timeout.unwrap_or(10))))
 }
 

@@ -61,7 +61,9 @@ fn scheduled_backups_are_pruned_outlive_a_purge_and_restore(user: User) -> Resul
     let away = old.home().join("away");
     fs::rename(&dir, &away)?;
     eventually("a failure", || {
-        has(&old.skiff("status").succeeds()?, &["the last attempt failed"])?;
+        let status = old.skiff("status");
+        has(&status.stdout, &["the last attempt failed"])?;
+        has(&status.fails(1)?, &["not healthy: BackupFailed"])?;
         has(&old.skiff("why").stdout, &["Control plane: BackupFailed"])
     })?;
     fs::rename(&away, &dir)?;

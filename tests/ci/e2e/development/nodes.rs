@@ -138,6 +138,10 @@ fn the_work_of_a_killed_server_moves_to_the_others(user: User) -> Result<()> {
     same(&*states(&host)?, "running running running")?;
     host.skiff("node kill 1 --evict").succeeds()?;
     has(&host.skiff("status").fails(1)?, &["not ready: node-1"])?;
+    has(
+        &host.skiff("node stop 2").fails(1)?,
+        &["loses the quorum", "pass --yes"],
+    )?;
     running_on("node-2", 3)?;
     running_on("node-1", 1)?;
 

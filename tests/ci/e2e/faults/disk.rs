@@ -215,8 +215,7 @@ fn backups_to_another_disk_outlast_a_full_disk_and_a_chown(user: User) -> Result
     let next_backup = || {
         let since = jiff::Timestamp::now();
         eventually("a backup that replaces the last", || {
-            let status: serde_json::Value =
-                serde_json::from_str(&cluster.skiff("status -o json").succeeds()?)?;
+            let status: serde_json::Value = serde_json::from_str(&cluster.skiff("status -o json").stdout)?;
             let last: jiff::Timestamp = status["backup"]["lastSuccess"]
                 .as_str()
                 .context("no backup")?
@@ -228,6 +227,7 @@ fn backups_to_another_disk_outlast_a_full_disk_and_a_chown(user: User) -> Result
     next_backup()?;
     small.disk.fill()?;
     next_backup()?;
+    has(&cluster.skiff("status").fails(1)?, &["not healthy"])?;
     small.disk.clear()?;
     run(Command::new("chown")
         .args(["--reference=.", "FORMAT"])

@@ -53,6 +53,7 @@ fn members_whose_disks_are_full_read_only_or_damaged_cost_nobody_a_write() -> Re
             ensure!(members.leader(third)? != full);
             Ok(())
         })?;
+        has(&members.skiff(third, "status").fails(1)?, &["StoreUnwritable"])?;
         writers.more(20)?;
         members.with_disk(full, |disk| disk.clear())?;
         takes_writes(&members, full)?;

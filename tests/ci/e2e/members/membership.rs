@@ -26,6 +26,10 @@ fn a_dead_member_is_replaced_and_a_needed_one_is_not_removed() -> Result<()> {
         }
         Ok::<_, anyhow::Error>(())
     })?;
+    has(
+        &members.skiff(0, "status").succeeds()?,
+        &["survives 1 more failure"],
+    )?;
     let dead = 2;
     let id = members.id(2, 0)?;
     members.kill(dead);
@@ -38,6 +42,7 @@ fn a_dead_member_is_replaced_and_a_needed_one_is_not_removed() -> Result<()> {
         ensure!(known["alive"] == false, "{known}");
         Ok(())
     })?;
+    is_an_alarm(&members, id)?;
     let needed = members.id(1, 0)?.to_string();
     let refusal = members
         .skiff(0, ["server", "remove", &needed].as_slice())
@@ -70,6 +75,40 @@ fn a_dead_member_is_replaced_and_a_needed_one_is_not_removed() -> Result<()> {
     writers.finish(&[0, new])?;
     let table = members.skiff(0, "server list").succeeds()?;
     has(&table, &["ID", "ROLE", "voter", "leader"])
+}
+
+/// Checks that the first two members report the death of the third everywhere, and do not stop unasked.
+fn is_an_alarm(members: &Members, dead: u64) -> Result<()> {
+    let get = |number, path: &str| {
+        members.block_on(async {
+            let request = http::Request::get(path).body(Vec::new())?;
+            anyhow::Ok(members.connect(number).await?.request_text(request).await?)
+        })
+    };
+    let remedy = format!("skiff server remove {dead}");
+    for number in [0, 1] {
+        let status = members.skiff(number, "status");
+        has(&status.stdout, &["2 of 3 servers work", &remedy])?;
+        has(&status.fails(1)?, &["not healthy: MemberDown, QuorumAtRisk"])?;
+        let why = members.skiff(number, "why -A");
+        ensure!(why.code == 3, "{why}");
+        has(&why.stdout, &["Control plane: MemberDown", &remedy])?;
+        let series = [
+            "finding{reason=\"MemberDown\"} 1",
+            "skiff_quorum_tolerated_failures 0",
+        ];
+        has(&get(number, "/metrics")?, &series)?;
+        has(
+            &members.skiff(number, "down").fails(1)?,
+            &["only 1 of 3", "pass --yes"],
+        )?;
+    }
+    eventually("an event", || {
+        has(
+            &get(0, "/api/v1/namespaces/kube-system/events")?,
+            &["MemberDown", &remedy],
+        )
+    })
 }
 
 fn a_member_is_not_removed_when_another_has_just_died() -> Result<()> {

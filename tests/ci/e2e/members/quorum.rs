@@ -61,6 +61,10 @@ fn without_a_majority_writes_are_refused_soon_and_reads_are_marked() -> Result<(
         ensure!(code == 503, "{code}");
         Ok::<_, anyhow::Error>(())
     })?;
+    has(
+        &members.skiff(left, "status").fails(1)?,
+        &["QuorumLost", "--recover"],
+    )?;
     for other in &others {
         members.signal(*other, Signal::CONT);
     }

@@ -82,10 +82,9 @@ fn the_virtual_ip_moves_when_its_holder_is_killed_cut_off_frozen_or_stopped(user
     two.end("server", Signal::TERM)?;
     ensure!(!holds(&two)?, "a stopped server left the address behind");
     moves(&two, &one, &leader)?;
-    has(
-        &leader.skiff("status").succeeds()?,
-        &[ADDRESS, "held by server 2"],
-    )
+    let status = leader.skiff("status");
+    has(&status.stdout, &[ADDRESS, "held by server 2"])?;
+    has(&status.fails(1)?, &["not healthy: MemberDown"])
 }
 
 fn the_virtual_ip_belongs_to_no_node_and_no_service(user: User) -> Result<()> {

@@ -1,0 +1,130 @@
+//! Reads the facts about nodes and claims from the store. An object is parsed only when it has changed.
+
+use std::{collections::HashMap, sync::Arc};
+
+use bytes::Bytes;
+use serde_json::Value;
+use skiff_formats::json::text;
+use skiff_health::{Claim, Node};
+use skiff_store::{Error, Range, Revision, Store, key};
+use skiff_volume_plan::summary::claim_status;
+
+/// The facts of each object by its key, with the revision that they were read from.
+type Parsed<T> = HashMap<Bytes, (Revision, Option<Arc<T>>)>;
+
+#[derive(Default)]
+pub(super) struct Cache {
+    nodes: Parsed<Node>,
+    claims: Parsed<Claim>,
+}
+
+impl Cache {
+    pub fn nodes(&mut self, store: &Store) -> Result<Vec<Arc<Node>>, Error> {
+        refresh(&mut self.nodes, store, "nodes", |object| Some(node(object)))
+    }
+
+    pub fn claims(&mut self, store: &Store) -> Result<Vec<Arc<Claim>>, Error> {
+        refresh(&mut self.claims, store, "persistentvolumeclaims", claim)
+    }
+}
+
+/// Returns the facts of all objects of a core resource, in the order of their keys.
+fn refresh<T>(
+    parsed: &mut Parsed<T>,
+    store: &Store,
+    plural: &str,
+    read: fn(&Value) -> Option<T>,
+) -> Result<Vec<Arc<T>>, Error> {
+    let page = store.range(&Range {
+        prefix: key::prefix("", plural, None),
+        ..Range::default()
+    })?;
+    let mut earlier = std::mem::take(parsed);
+    let mut all = Vec::new();
+    for entry in page.entries {
+        let facts = match earlier.remove(&entry.key) {
+            Some((revision, facts)) if revision == entry.mod_revision => facts,
+            // The API server stores only valid JSON.
+            _ => serde_json::from_slice::<Value>(&entry.value)
+                .ok()
+                .and_then(|object| read(&object))
+                .map(Arc::new),
+        };
+        all.extend(facts.clone());
+        parsed.insert(entry.key, (entry.mod_revision, facts));
+    }
+    Ok(all)
+}
+
+fn node(object: &Value) -> Node {
+    let runtime = text(object, "status.nodeInfo.containerRuntimeVersion");
+    let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+    Node {
+        name: text(object, "metadata.name").to_owned(),
+        version: runtime.strip_prefix("skiff://").map(str::to_owned),
+        has_disk_pressure: conditions.any(|it| it["type"] == "DiskPressure" && it["status"] == "True"),
+    }
+}
+
+/// Returns a bound claim that is to have a standby copy or scheduled backups.
+fn claim(object: &Value) -> Option<Claim> {
+    let status = claim_status(object);
+    let placement = &status.placement;
+    let wants_copies = placement.settings.standby_millis.is_some() || placement.backup_deadline.is_some();
+    if !wants_copies || text(object, "status.phase") != "Bound" {
+        return None;
+    }
+    let name = [text(object, "metadata.namespace"), text(object, "metadata.name")].join("/");
+    Some(Claim { name, status })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use skiff_protocol::volume::STATUS;
+    use skiff_store::{Op, Txn};
+
+    use super::*;
+    use crate::members::record;
+
+    async fn apply(store: &Store, op: Op) {
+        let txn = Txn {
+            compare: Vec::new(),
+            ops: vec![op],
+        };
+        store.commit(txn).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_node_is_parsed_again_only_when_it_changes_and_is_forgotten_when_it_is_deleted() {
+        let store = Store::in_memory().await.unwrap();
+        let key = key::object("", "nodes", "", "a");
+        let put = |pressure: &str| {
+            let status = json!({"nodeInfo": {"containerRuntimeVersion": "skiff://0.5.0"},
+                "conditions": [{"type": "DiskPressure", "status": pressure}]});
+            Op::Put(key.clone(), record::value(&json!({"status": status})))
+        };
+        let mut cache = Cache::default();
+        apply(&store, put("False")).await;
+        let first = cache.nodes(&store).unwrap().remove(0);
+        assert!(!first.has_disk_pressure && first.version.as_deref() == Some("0.5.0"));
+        assert!(Arc::ptr_eq(&first, &cache.nodes(&store).unwrap()[0]));
+        apply(&store, put("True")).await;
+        assert!(cache.nodes(&store).unwrap()[0].has_disk_pressure);
+        apply(&store, Op::Delete(key.clone(), None)).await;
+        assert!(cache.nodes(&store).unwrap().is_empty() && cache.nodes.is_empty());
+    }
+
+    #[test]
+    fn only_a_bound_claim_that_wants_copies_is_judged() {
+        let read = |phase: &str, placement: Value| {
+            let status = json!({"owner": "a", "placement": placement}).to_string();
+            let metadata = json!({"namespace": "n", "name": "c", "annotations": {STATUS: status}});
+            claim(&json!({"metadata": metadata, "status": {"phase": phase}})).map(|claim| claim.name)
+        };
+        let scheduled = || json!({"backupDeadline": "2027-01-01T00:00:00Z"});
+        assert_eq!(read("Bound", scheduled()).as_deref(), Some("n/c"));
+        assert_eq!(read("Pending", scheduled()), None);
+        assert_eq!(read("Bound", json!({})), None);
+    }
+}

@@ -1,0 +1,46 @@
+//! Judges the health of a cluster. No I/O and no clock.
+//!
+//! [`judge`] is the main path: [`Facts`] go in, and a [`Health`] comes out. Each server gathers the facts and
+//! serves the result at [`PATH`]. Its metrics and events, `skiff status`, `skiff why` and the dashboard only
+//! show that result. [`Health::stop_impact`] tells whether the quorum survives stopping some members.
+//!
+//! A *finding* is one thing that is wrong, with its remedy. A member *works* if it is up, has caught up and
+//! can write its log.
+
+mod facts;
+mod finding;
+mod judge;
+mod quorum;
+#[cfg(test)]
+mod tests;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::{
+    facts::{Backup, Claim, Disk, Facts, Group, Member, Node, Role, ServerReport},
+    finding::{Finding, Reason, Subject},
+    judge::judge,
+    quorum::{MAX_LAG, MemberState, Quorum, StopImpact, majority},
+};
+
+/// The path at which a server answers with its [`Health`].
+pub const PATH: &str = "/skiff/v1/members/health";
+
+/// The result of [`judge`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Health {
+    /// `None` if the server that was asked has no contact with a quorum.
+    pub quorum: Option<Quorum>,
+    /// The findings, the most urgent first. A healthy cluster has none.
+    pub findings: Vec<Finding>,
+}
+
+impl Health {
+    /// Tells what stopping the members with these IDs does to the quorum.
+    pub fn stop_impact(&self, ids: &[u64]) -> StopImpact {
+        match &self.quorum {
+            Some(quorum) => quorum.stop_impact(ids),
+            None => StopImpact::NoQuorum,
+        }
+    }
+}
