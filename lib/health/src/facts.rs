@@ -1,6 +1,9 @@
 //! The inputs of [`judge`](crate::judge).
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 use skiff_protocol::volume::Status;
@@ -12,6 +15,9 @@ pub struct Facts {
     pub group: Group,
     /// The reports of the members that gave one, by ID.
     pub reports: BTreeMap<u64, ServerReport>,
+    /// The members whose request for a report failed. A server of 0.5.0, which answers that it has none, is
+    /// not among them.
+    pub unanswered: BTreeSet<u64>,
     /// The nodes.
     pub nodes: Vec<Arc<Node>>,
     /// The claims that have a standby copy or scheduled backups.

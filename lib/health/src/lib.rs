@@ -4,7 +4,7 @@
 //! serves the result at [`PATH`]. Its metrics and events, `skiff status`, `skiff why` and the dashboard only
 //! show that result. [`Health::stop_impact`] tells whether the quorum survives stopping some members.
 //!
-//! A *finding* is one thing that is wrong, with its remedy. A member *works* if it is up, has caught up and
+//! A *finding* is one thing that is wrong, with its remedy. A member *works* if it answers, has caught up and
 //! can write its log.
 
 mod facts;

@@ -149,6 +149,16 @@ fn a_small_disk_a_first_copy_and_the_refused_backup_of_a_restore_are_no_findings
     assert!(health(&facts).findings[0].remedy.contains("confirm-restore"));
 }
 
+#[test]
+fn a_member_without_a_report_works_only_if_it_has_answered() {
+    let mut facts = cluster(3);
+    facts.reports.remove(&2);
+    assert_eq!(health(&facts).stop_impact(&[3]), StopImpact::KeepsQuorum);
+    facts.unanswered.insert(2);
+    let impact = health(&facts).stop_impact(&[3]);
+    assert!(matches!(impact, StopImpact::LosesQuorum { working: 1, .. }));
+}
+
 /// Tries every group of up to five members, in which each but the leader works, is down, is behind or is a
 /// learner.
 #[test]

@@ -30,6 +30,7 @@ use tokio::{sync::Notify, time::Instant};
 pub use self::report::BackupState;
 pub(crate) use self::report::Sources;
 use super::{Membership, tasks::POLL_INTERVAL};
+use crate::peers::DialError;
 
 /// The path at which a member answers the others with its [`ServerReport`].
 pub(super) const REPORT_PATH: &str = "/skiff/v1/members/report";
@@ -122,7 +123,7 @@ impl Membership {
 
     async fn check_health(&self) -> Result<Health, Status> {
         let group = self.group().await?;
-        let reports = self.reports(&group).await;
+        let (reports, unanswered) = self.reports(&group).await;
         let store = self.store.clone();
         let objects = self.health.objects.clone();
         // A cluster may have thousands of nodes and claims.
@@ -131,6 +132,7 @@ impl Membership {
             let facts = Facts {
                 group,
                 reports,
+                unanswered,
                 nodes: objects.nodes(&store)?,
                 claims: objects.claims(&store)?,
                 awaits_confirmation: confirmation::is_pending(&store),
@@ -158,33 +160,43 @@ impl Membership {
         }
     }
 
-    /// Collects the reports of the members that are up. A missing one becomes a finding.
-    async fn reports(&self, group: &Group) -> BTreeMap<u64, ServerReport> {
+    /// Returns the reports of the members that are up, and the IDs of those whose request failed.
+    async fn reports(&self, group: &Group) -> (BTreeMap<u64, ServerReport>, BTreeSet<u64>) {
+        let mut ids = Vec::new();
         let mut asking = Vec::new();
         for member in &group.members {
             if member.alive {
-                asking.push(self.timely_report_of(member.id));
+                ids.push(member.id);
+                asking.push(tokio::time::timeout(REPORT_TIMEOUT, self.report_of(member.id)));
             }
         }
         let answers = futures::future::join_all(asking).await;
-        answers.into_iter().flatten().collect()
-    }
-
-    async fn timely_report_of(&self, id: u64) -> Option<(u64, ServerReport)> {
-        match tokio::time::timeout(REPORT_TIMEOUT, self.report_of(id)).await {
-            Ok(Ok(report)) => return Some((id, report)),
-            Ok(Err(error)) => tracing::debug!(member = id, %error, "a member gave no report"),
-            Err(_) => tracing::debug!(member = id, "a member gave no report in time"),
+        let mut reports = BTreeMap::new();
+        let mut unanswered = BTreeSet::new();
+        for (id, answer) in ids.into_iter().zip(answers) {
+            match answer.unwrap_or_else(|_| Err(Status::unavailable("timed out"))) {
+                Ok(Some(report)) => {
+                    reports.insert(id, report);
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    tracing::debug!(member = id, %error, "a member gave no report");
+                    unanswered.insert(id);
+                }
+            }
         }
-        None
+        (reports, unanswered)
     }
 
-    async fn report_of(&self, id: u64) -> Result<ServerReport, Status> {
+    /// Returns `None` for a server of release 0.5.0 or earlier.
+    async fn report_of(&self, id: u64) -> Result<Option<ServerReport>, Status> {
         if id == self.me() {
-            return self.own_report().await;
+            return self.own_report().await.map(Some);
         }
-        let answer = self.peers.ask(id, Method::GET, REPORT_PATH, Bytes::new()).await;
-        let answer = answer.map_err(|error| Status::unavailable(skiff_support::chain(&error)))?;
-        serde_json::from_value(answer).map_err(Status::internal)
+        match self.peers.ask(id, Method::GET, REPORT_PATH, Bytes::new()).await {
+            Ok(answer) => serde_json::from_value(answer).map(Some).map_err(Status::internal),
+            Err(DialError::Refused { code: 404, .. }) => Ok(None),
+            Err(error) => Err(Status::unavailable(skiff_support::chain(&error))),
+        }
     }
 }

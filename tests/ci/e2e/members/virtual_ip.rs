@@ -84,7 +84,7 @@ fn the_virtual_ip_moves_when_its_holder_is_killed_cut_off_frozen_or_stopped(user
     moves(&two, &one, &leader)?;
     let status = leader.skiff("status");
     has(&status.stdout, &[ADDRESS, "held by server 2"])?;
-    has(&status.fails(1)?, &["not healthy: MemberDown"])
+    has(&status.fails(1)?, &["not healthy", "QuorumAtRisk"])
 }
 
 fn the_virtual_ip_belongs_to_no_node_and_no_service(user: User) -> Result<()> {
