@@ -91,7 +91,10 @@ fn a_cluster_outlives_its_first_server_and_its_switch(user: User) -> Result<()> 
     same(host.processes(), Vec::new())?;
     host.skiff("up --port 7443").succeeds()?;
     host.skiff("node remove 2").succeeds()?;
-    ensure!(!host.skiff("status").succeeds()?.contains("node-2"));
+    let status = host.skiff("status");
+    has(&status.stdout, &["2 of 2 servers work"])?;
+    ensure!(!status.stdout.contains("node-2"), "{status}");
+    has(&status.fails(1)?, &["not healthy: QuorumAtRisk"])?;
     host.skiff("exec -- kubectl get node node-3").succeeds().map(drop)
 }
 
