@@ -156,7 +156,14 @@ impl Membership {
         };
         match tokio::time::timeout(LEADER_TIMEOUT, of_leader).await {
             Ok(group) => group,
-            Err(_) => parse(self.own_list()),
+            Err(_) => {
+                let own = parse(self.own_list())?;
+                // A leader that is still followed is only slow, so the quorum is unknown rather than lost.
+                if own.leader.is_some_and(|leader| leader != own.asked) {
+                    return Err(Status::unavailable("the leader has not answered in time"));
+                }
+                Ok(own)
+            }
         }
     }
 
