@@ -51,7 +51,14 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
     let has_data = is_marked(&paths.data) || !topology::Node::others(paths).is_empty();
     // A cluster of local nodes stops as a whole.
     if !has_layout && !args.yes {
-        health::confirm_stop(paths, [paths])?;
+        let confirmed = health::confirm_stop(paths, [paths]);
+        // The usual advice, to add --yes, would cost a script the volumes that it keeps.
+        ensure!(
+            confirmed.is_ok() || !args.purge,
+            "nothing was changed; to go on, first run {}",
+            remedy!("down --yes")
+        );
+        confirmed?;
     }
     let consent = Consent::obtain(paths, args)?;
     let other_nodes = local_nodes::remove::Purge::prepare(paths, args)?;
