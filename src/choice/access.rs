@@ -3,7 +3,7 @@
 use std::{path::PathBuf, process::Command, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
-use kube::{Config, config::Kubeconfig};
+use kube::config::Kubeconfig;
 use tokio::time::timeout;
 
 use super::{Choice, KubeconfigUse};
@@ -73,9 +73,7 @@ impl Choice {
         if is_own {
             return kubeconfig::own_servers(&self.paths).await;
         }
-        let file = self.kubeconfig(client, None).await?;
-        let context = file.current_context.as_ref();
-        Servers::of(&file, context.context("the kubeconfig has no current context")?).await
+        Servers::of_current(&self.kubeconfig(client, None).await?).await
     }
 
     /// Returns the directories in which a command that administers the cluster may look for its server.
@@ -115,16 +113,21 @@ impl Choice {
             false => Kubeconfig::read().ok(),
         };
         let found = found.context("there is no kubeconfig of a user")?;
-        let config = kubeconfig::current_config(&found).await?;
+        let servers = Servers::of_current(&found).await?;
         if node.exists() {
             let own = kubeconfig::current_config(&Kubeconfig::read_from(node)?).await?;
             let own = own.root_cert.unwrap_or_default();
             ensure!(
-                config.root_cert.iter().flatten().any(|root| own.contains(root)),
+                servers
+                    .config
+                    .root_cert
+                    .iter()
+                    .flatten()
+                    .any(|root| own.contains(root)),
                 "kubectl's current context is not this node's cluster"
             );
         } else {
-            check_is_skiff(&config)
+            check_is_skiff(servers)
                 .await
                 .context("kubectl's current context")?;
         }
@@ -134,15 +137,10 @@ impl Choice {
 
 /// Fails unless a skiff server answers. Sends no credentials, so that no login plugin of an unrelated cluster
 /// runs.
-async fn check_is_skiff(config: &Config) -> Result<()> {
-    let url = &config.cluster_url;
-    let mut anonymous = config.clone();
-    anonymous.auth_info = Default::default();
-    let version = timeout(
-        PROBE_TIMEOUT,
-        kube::Client::try_from(anonymous)?.apiserver_version(),
-    )
-    .await;
+async fn check_is_skiff(servers: Servers) -> Result<()> {
+    let url = servers.config.cluster_url.clone();
+    let client = servers.without_credentials().connect().await?.client();
+    let version = timeout(PROBE_TIMEOUT, client.apiserver_version()).await;
     ensure!(
         matches!(version, Ok(Ok(version)) if version.git_version.contains("skiff")),
         "no skiff server answers at {url}"

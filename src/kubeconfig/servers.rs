@@ -48,6 +48,19 @@ impl Servers {
         Ok(Self::new(config, &cached.unwrap_or(listed), cache))
     }
 
+    /// Returns the servers of the current context.
+    pub async fn of_current(file: &Kubeconfig) -> Result<Self> {
+        let context = file.current_context.as_ref();
+        Self::of(file, context.context("the kubeconfig has no current context")?).await
+    }
+
+    /// Returns the same servers for an anonymous client, which may not list the members.
+    pub fn without_credentials(mut self) -> Self {
+        self.config.auth_info = Default::default();
+        self.cache = None;
+        self
+    }
+
     /// Returns the servers of the kubeconfig that this machine's server keeps up to date.
     pub(super) async fn of_own(file: &Kubeconfig, context: &str) -> Result<Self> {
         let config = super::config(file, context).await?;
