@@ -16,7 +16,7 @@ use skiff_control::{
 use skiff_node_agent::{local_addresses, virtual_ip};
 use skiff_support::remedy;
 
-use super::administration::Responder;
+use super::{administration::Responder, support_bundle};
 use crate::{
     args::ServerCommand,
     cluster_lock::ClusterLock,
@@ -183,7 +183,11 @@ fn serve(
         replaced_states: paths.data.join(RESET),
         host: host::host_name()?,
         local_node: Box::new(local_node),
-        administration: Some(Arc::new(Responder::new(paths, pki.clone()))),
+        administration: Some(Arc::new(Responder::new(
+            paths,
+            pki.clone(),
+            support_bundle::machine_part,
+        ))),
         pki: pki.clone(),
     };
     runtime()?.block_on(async {

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use http::{Method, Request};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
@@ -23,7 +23,6 @@ use skiff_control::{
 
 use crate::{
     backup::{BackupStatus, Manifest},
-    commands::support_bundle::Bundle,
     local_server::LocalServer,
     manifests,
     output::error_chain,
@@ -45,7 +44,7 @@ pub enum Query {
     NewToken(Role, TokenRequest),
     /// A backup's [`Manifest`], without volumes.
     Manifest,
-    /// The machine's part of a support [`Bundle`].
+    /// The machine's part of a support bundle.
     Logs,
 }
 
@@ -168,7 +167,7 @@ pub(super) fn answer(paths: &Paths, pki: &Pki, query: &Query) -> Result<Value> {
             let cluster = FixedSettings::read(&paths.data)?.context("cluster.json is missing")?;
             serde_json::from_str(&Manifest::encode(paths, cluster, pki)?)
         }
-        Query::Logs => to_value(Bundle::of_machine(paths)),
+        Query::Logs => bail!("only a running server sends its logs"),
     }?)
 }
 
@@ -176,13 +175,16 @@ pub(super) fn answer(paths: &Paths, pki: &Pki, query: &Query) -> Result<Value> {
 pub struct Responder {
     paths: Paths,
     pki: Arc<Pki>,
+    /// Answers [`Query::Logs`].
+    collect_logs: fn(&Paths) -> Value,
 }
 
 impl Responder {
-    pub fn new(paths: &Paths, pki: Arc<Pki>) -> Self {
+    pub fn new(paths: &Paths, pki: Arc<Pki>, collect_logs: fn(&Paths) -> Value) -> Self {
         Self {
             paths: paths.clone(),
             pki,
+            collect_logs,
         }
     }
 }
@@ -190,6 +192,9 @@ impl Responder {
 impl Administration for Responder {
     fn answer(&self, method: &Method, path: &str, body: &[u8]) -> Result<Value, Status> {
         let query = Query::parse(method, path, body)?;
+        if query == Query::Logs {
+            return Ok((self.collect_logs)(&self.paths));
+        }
         answer(&self.paths, &self.pki, &query).map_err(|error| Status::internal(error_chain(&error)))
     }
 }

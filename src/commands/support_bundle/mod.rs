@@ -31,7 +31,7 @@ use crate::{
 const MAX_FILE_BYTES: usize = 8 << 20;
 
 #[derive(Default, Deserialize, Serialize)]
-pub(super) struct Bundle {
+struct Bundle {
     files: Vec<(String, String)>,
     /// One line for each part that could not be collected.
     missing: String,
@@ -39,7 +39,7 @@ pub(super) struct Bundle {
 
 impl Bundle {
     /// Collects the state and the logs of this machine.
-    pub(super) fn of_machine(paths: &Paths) -> Self {
+    fn of_machine(paths: &Paths) -> Self {
         let mut bundle = Self::default();
         bundle.add("host.json", Ok(format!("{:#}\n", host(paths))));
         logs::collect(paths, &mut bundle);
@@ -122,6 +122,11 @@ async fn collect_remote(choice: &Choice) -> Result<Vec<(String, String)>> {
         bundle.add("API objects", Err(error));
     }
     Ok(bundle.finish())
+}
+
+/// Returns this machine's part of a bundle, as a server sends it.
+pub(super) fn machine_part(paths: &Paths) -> Value {
+    json!(Bundle::of_machine(paths))
 }
 
 fn host(paths: &Paths) -> Value {
