@@ -108,7 +108,9 @@ fn a_laptop_administers_the_cluster_also_after_the_death_of_its_server() -> Resu
     first.end("server", Signal::KILL)?;
     for file in [&early, &late] {
         let status = eventually("a new leader", || {
-            laptop.skiff(["--kubeconfig", file, "status"]).succeeds()
+            let status = laptop.skiff(["--kubeconfig", file, "status"]);
+            has(&status.clone().fails(1)?, &["not healthy: MemberDown"])?;
+            Ok(status.stdout)
         })?;
         has(&status, &["answered by", "backup   none"])?;
         ensure!(!status.contains("not running"), "{status}");
