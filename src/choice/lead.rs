@@ -12,6 +12,7 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use kube::config::{Cluster, Kubeconfig};
 
+use super::Reach;
 use crate::{
     host, kubeconfig,
     output::printable,
@@ -33,7 +34,13 @@ impl KubeconfigTarget {
     /// Returns the cluster of the context, or of the current one. Returns `None` if that is no cluster of
     /// skiff, or if the files do not say. A command that needs such files reads them again, and reports their
     /// faults.
-    pub fn find(files: &[PathBuf], context: Option<&str>, selected: &Paths, base: &Paths) -> Option<Self> {
+    pub fn find(
+        files: &[PathBuf],
+        context: Option<&str>,
+        selected: &Paths,
+        base: &Paths,
+        reach: Reach,
+    ) -> Option<Self> {
         let cluster = cluster_of(files, context)?;
         let authorities = authorities(&cluster);
         if !authorities
@@ -72,8 +79,8 @@ impl KubeconfigTarget {
             return Some(Self::Local(paths));
         }
         // Another machine with the selected cluster's CA may be one of its servers, or a copy. The files do
-        // not say which.
-        if local_port(&url).is_none() && shares_ca(selected) {
+        // not say which. A command that administers a cluster asks that machine, which suits both cases.
+        if reach != Reach::Either && local_port(&url).is_none() && shares_ca(selected) {
             return None;
         }
         Some(Self::Remote(url))

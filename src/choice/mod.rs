@@ -134,7 +134,7 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
     };
     let lead = match reach {
         Reach::Machine => None,
-        _ => KubeconfigTarget::find(files, selectors.context.as_deref(), &selected, &base),
+        _ => KubeconfigTarget::find(files, selectors.context.as_deref(), &selected, &base, reach),
     };
     let agrees =
         matches!(&lead, Some(KubeconfigTarget::Local(found)) if paths::is_same(&found.data, &selected.data));

@@ -294,6 +294,20 @@ fn a_restored_copy_is_told_from_its_original_by_its_address() {
 }
 
 #[test]
+fn a_restored_copy_does_not_answer_for_its_original_on_another_machine() {
+    let machine = Machine::new(true);
+    let own = std::fs::read_to_string(machine.kubeconfig("unnamed")).unwrap();
+    std::fs::write(
+        machine.kubeconfig("original"),
+        own.replace("127.0.0.1", "original.test"),
+    )
+    .unwrap();
+    let selectors = machine.selectors("original");
+    assert_eq!(outcome(&selectors, Either, Reads), "remote");
+    assert_eq!(outcome(&selectors, Either, Destroys), "refused");
+}
+
+#[test]
 fn kubectl_keeps_the_users_kubeconfig_when_it_follows_that() {
     let machine = Machine::new(true);
     let variable = |ambient: &str| {

@@ -215,7 +215,9 @@ fn is_for_kind(cluster: &Value) -> bool {
 pub(super) fn entries(own: &Value, name: &str, data: &Path) -> [Entry; 3] {
     let current = find(own, "clusters", &own["current-context"]).unwrap_or(&own["clusters"][0]);
     let mut cluster = current["cluster"].clone();
-    cluster["extensions"] = json!([{"name": OWNER, "extension": {"data-dir": data.to_string_lossy()}}]);
+    let mut extensions = vec![json!({"name": OWNER, "extension": {"data-dir": data.to_string_lossy()}})];
+    extensions.extend(cluster["extensions"].as_array().into_iter().flatten().cloned());
+    cluster["extensions"] = extensions.into();
     let user = admin_name(name);
     [
         ("clusters", json!({"name": name, "cluster": cluster})),

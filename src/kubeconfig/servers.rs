@@ -13,11 +13,12 @@ use kube::{Config, config::Kubeconfig};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use skiff_control::pki;
+use skiff_node_agent::local_addresses;
 
 use super::{Failover, USER, merge};
 use crate::{paths, server_url};
 
-/// The extension of a cluster entry that has the `urls` of all servers.
+/// The extension of a cluster entry that has the `urls` of all servers, and the `server` that the entry had.
 const EXTENSION: &str = "skiff.dev/servers";
 /// A name in the certificate of every server. Another server must have it, because the cluster's CA also
 /// signs the certificates of nodes, and a node may get the address of a former server.
@@ -38,7 +39,11 @@ impl Servers {
     /// Returns the servers of a context in any kubeconfig. It contacts none.
     pub async fn of(file: &Kubeconfig, context: &str) -> Result<Self> {
         let config = super::config(file, context).await?;
-        let listed = listed(file, context).unwrap_or_else(|| of_contexts(file, context));
+        let listed = match listed(file, context) {
+            Some(listed) => listed,
+            None if starts_with_this_machine(file) => of_contexts(file, context),
+            None => Vec::new(),
+        };
         let cache = cache_path(&config, &listed);
         // A cache that is missing or unreadable leaves the kubeconfig's list, and the next answer replaces
         // it.
@@ -136,7 +141,9 @@ pub(super) fn with_list(text: String, urls: &[String]) -> Result<String> {
         return Ok(text);
     }
     let mut file = merge::parse(&text)?;
-    file["clusters"][0]["cluster"]["extensions"] = json!([{"name": EXTENSION, "extension": {"urls": urls}}]);
+    let cluster = &mut file["clusters"][0]["cluster"];
+    let list = json!({"server": cluster["server"], "urls": urls});
+    cluster["extensions"] = json!([{"name": EXTENSION, "extension": list}]);
     merge::render(&file)
 }
 
@@ -183,11 +190,30 @@ fn cluster_of<'a>(file: &'a Kubeconfig, context: &str) -> Option<&'a kube::confi
         .as_ref()
 }
 
-/// Returns the list in the extension of a context's cluster.
+/// Returns the list in the extension of a context's cluster. It is empty if the user has pointed the entry at
+/// an unknown address, which may be a restored copy's.
 fn listed(file: &Kubeconfig, context: &str) -> Option<Vec<String>> {
-    let mut extensions = cluster_of(file, context)?.extensions.iter().flatten();
-    let found = extensions.find(|named| named.name == EXTENSION)?;
-    serde_json::from_value(found.extension["urls"].clone()).ok()
+    let cluster = cluster_of(file, context)?;
+    let mut extensions = cluster.extensions.iter().flatten();
+    let list = &extensions.find(|named| named.name == EXTENSION)?.extension;
+    let urls: Vec<String> = serde_json::from_value(list["urls"].clone()).ok()?;
+    let server = cluster.server.as_ref()?;
+    if list["server"] != *server && !urls.contains(server) {
+        return Some(Vec::new());
+    }
+    Some(urls)
+}
+
+/// Whether the first cluster entry leads to this machine, as in the file that a server writes. In a copy of
+/// that file, the user may have pointed it at a restored cluster.
+fn starts_with_this_machine(file: &Kubeconfig) -> bool {
+    let first = file.clusters.first().and_then(|named| named.cluster.as_ref());
+    let url = first
+        .and_then(|cluster| cluster.server.as_deref())
+        .unwrap_or_default();
+    let address = url.strip_prefix("https://").map(str::parse::<SocketAddr>);
+    server_url::is_loopback(url)
+        || matches!(address, Some(Ok(address)) if matches!(local_addresses::has(address.ip()), Ok(true)))
 }
 
 /// Returns the addresses of the contexts that skiff has written together with `context`. A context that the
@@ -244,8 +270,31 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_file_that_was_pointed_at_an_unknown_address_has_no_other_servers() {
+        let urls = ["https://a:1", "https://b:1"].map(str::to_owned);
+        let with_extension = with_list(kubeconfig(&["https://name:1"]), &urls).unwrap();
+        let with_contexts = kubeconfig(&["https://127.0.0.1:1", "https://b:1"]);
+        let pointed = async |text: &str, url: &str| {
+            let mut file = merge::parse(text).unwrap();
+            file["clusters"][0]["cluster"]["server"] = url.into();
+            others(&merge::render(&file).unwrap()).await
+        };
+        assert_eq!(pointed(&with_extension, "https://name:1").await, ["a", "b"]);
+        assert_eq!(pointed(&with_extension, "https://b:1").await, ["a"]);
+        assert!(pointed(&with_extension, "https://copy:1").await.is_empty());
+        assert!(pointed(&with_contexts, "https://copy:1").await.is_empty());
+    }
+
+    #[test]
+    fn a_merged_cluster_keeps_its_list() {
+        let text = with_list(kubeconfig(&["https://a:1"]), &["https://b:1".into()]).unwrap();
+        let [(_, cluster), ..] = merge::entries(&merge::parse(&text).unwrap(), "name", "/data".as_ref());
+        assert_eq!(cluster["cluster"]["extensions"][1]["name"], EXTENSION);
+    }
+
+    #[tokio::test]
     async fn only_the_contexts_that_skiff_has_written_are_other_servers() {
-        let text = kubeconfig(&["https://a:1", "https://b:1", "https://copy:1"]);
+        let text = kubeconfig(&["https://127.0.0.1:1", "https://b:1", "https://copy:1"]);
         assert_eq!(others(&text).await, ["b", "copy"]);
         let mut edited = merge::parse(&text).unwrap();
         edited["contexts"][2]["name"] = "drill".into();
