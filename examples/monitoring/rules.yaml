@@ -92,7 +92,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: No node can take the standby copy of a claim.
+          summary: No node can take the standby copy of a claim, or the first copy has failed.
           description: Keep a second node ready, with free space. skiff status has the details.
       - alert: SkiffMixedVersions
         expr: max without (instance) (skiff_health_finding{reason="MixedVersions"}) == 1

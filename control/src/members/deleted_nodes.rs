@@ -10,7 +10,11 @@
 //! A server without a link, such as one of release 0.5.0, is never removed in this way. A restore drops all
 //! other members, and the cluster then removes none until it is confirmed.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -127,6 +131,15 @@ fn next_step(store: &Store, stored: &StoredRecord, silent_checks: u32) -> Option
     Some(Step::Remove(txn))
 }
 
+/// The observations of one leader's previous check, by member.
+#[derive(Default)]
+struct Observations {
+    /// The checks in a row at which the member was silent.
+    silent_checks: BTreeMap<u64, u32>,
+    /// The time at which the Node of a member that seems alive was first found deleted.
+    deletions: BTreeMap<u64, Instant>,
+}
+
 impl Membership {
     /// While this member leads others, removes those that are dead and whose Nodes have been deleted.
     pub(crate) async fn follow_deleted_nodes(self: Arc<Self>) {
@@ -143,26 +156,37 @@ impl Membership {
                 let now = leadership.borrow();
                 now.is_leader && now.term == term
             };
-            let mut silent_checks = BTreeMap::new();
+            let mut seen = Observations::default();
             while is_leading() && known.borrow().len() > 1 {
-                self.check_deleted_nodes(&mut silent_checks).await;
+                self.check_deleted_nodes(&mut seen).await;
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
         }
     }
 
-    async fn check_deleted_nodes(&self, silent_checks: &mut BTreeMap<u64, u32>) {
-        let earlier = std::mem::take(silent_checks);
+    async fn check_deleted_nodes(&self, seen: &mut Observations) {
+        let earlier = std::mem::take(seen);
         for stored in record::all(&self.store) {
             let id = stored.record.id;
             let mut count = 0;
             if !self.peers.is_alive(id) {
-                count = earlier.get(&id).map_or(1, |count| count.saturating_add(1));
-                silent_checks.insert(id, count);
+                count = earlier
+                    .silent_checks
+                    .get(&id)
+                    .map_or(1, |count| count.saturating_add(1));
+                seen.silent_checks.insert(id, count);
             }
             let written = match next_step(&self.store, &stored, count) {
                 None => continue,
-                Some(Step::Unlink(txn)) => self.store.commit(txn).await,
+                Some(Step::Unlink(txn)) => {
+                    // A member still seems alive for seconds after its death.
+                    let deleted = earlier.deletions.get(&id).copied().unwrap_or_else(Instant::now);
+                    if !self.peers.was_heard_since(id, deleted) {
+                        seen.deletions.insert(id, deleted);
+                        continue;
+                    }
+                    self.store.commit(txn).await
+                }
                 Some(Step::Remove(txn)) => {
                     if self.check_removal(id).await.is_err() || self.peers.is_alive(id) {
                         continue;

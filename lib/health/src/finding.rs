@@ -90,7 +90,7 @@ reasons! {
     VolumeBackupLate,
     /// The standby copy of a claim is overdue.
     StandbyStale,
-    /// No node can take the standby copy of a claim.
+    /// No node can take the standby copy of a claim, or the first copy has failed.
     StandbyMissing,
     /// The servers and nodes run different releases.
     MixedVersions,

@@ -265,12 +265,13 @@ impl Findings {
     fn check_claim(&mut self, claim: &Claim, awaits_confirmation: bool, now: Timestamp) {
         let name = &claim.name;
         let summary = Summary::of(&Inventory::of(&claim.status, Sight::Records), name, now);
+        let has_failed = summary.problems.iter().any(|it| it.reason == "StandbyFailed");
         for problem in &summary.problems {
             let reason = match problem.reason {
                 "BackupLate" => Reason::VolumeBackupLate,
                 "StandbyStale" => Reason::StandbyStale,
                 // A first copy that is under way is not overdue.
-                "StandbyMissing" if summary.standbys.is_empty() => Reason::StandbyMissing,
+                "StandbyMissing" if summary.standbys.is_empty() || has_failed => Reason::StandbyMissing,
                 _ => continue,
             };
             let remedy = if reason == Reason::VolumeBackupLate && awaits_confirmation {

@@ -39,7 +39,10 @@ fn node(version: &str, has_disk_pressure: bool) -> Arc<Node> {
 }
 
 fn claim(placement: Value) -> Arc<Claim> {
-    let reports = json!({"b": {"sealed": {"1": {"epoch": 0, "time": Timestamp::UNIX_EPOCH}}}});
+    // The copy 1 is old, and the copy 3 has failed.
+    let failure = json!({"id": "3", "message": "", "isPermanent": false});
+    let sealed = json!({"1": {"epoch": 0, "time": Timestamp::UNIX_EPOCH}});
+    let reports = json!({"b": {"sealed": sealed, "failures": {"standby": failure}}});
     let status = json!({"owner": "a", "placement": placement, "reports": reports});
     Arc::new(Claim {
         name: "n/data".into(),
@@ -113,6 +116,9 @@ fn each_fault_gives_its_finding_and_every_reason_has_a_fault() {
         }),
         (Reason::StandbyMissing, |it| {
             it.claims.push(with_standbys(json!([])))
+        }),
+        (Reason::StandbyMissing, |it| {
+            it.claims.push(with_standbys(json!([{"id": "3", "node": "b"}])))
         }),
         (Reason::MixedVersions, |it| {
             it.group.members[1].version = Some("2".into())
