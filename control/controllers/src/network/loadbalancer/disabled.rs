@@ -4,7 +4,10 @@
 //! Service [`DISABLED_MARKER`] is created, which tells the nodes. From then on a node's address in a status
 //! is another controller's, and stays. A new leader repeats whichever step is unfinished.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServiceStatus};
 use skiff_protocol::names::load_balancer::{DISABLED_MARKER, LOOPBACK_ADDRESS};
@@ -26,13 +29,27 @@ pub(super) fn is_marker(service: &Service) -> bool {
     (service.namespace(), service.name()) == DISABLED_MARKER
 }
 
+/// Remembers that the marker has existed, so that its deletion by a user costs no Service its address.
+#[derive(Default)]
+pub(super) struct Handover(AtomicBool);
+
+impl Handover {
+    fn is_done(&self, client: &Client) -> bool {
+        let has_marker = client.caches.services.get_key(&marker_key()).is_some();
+        self.0.fetch_or(has_marker, Relaxed) || has_marker
+    }
+}
+
 /// Creates or deletes the marker.
-pub(super) async fn reconcile_marker(client: &Client, is_enabled: bool) -> Outcome {
+pub(super) async fn reconcile_marker(client: &Client, handover: &Handover, is_enabled: bool) -> Outcome {
     let services = &client.caches.services;
+    let is_handed_over = handover.is_done(client);
     match services.get_key(&marker_key()) {
         Some(marker) if is_enabled => client.delete(&*marker, DeleteOptions::default()).await?,
         None if !is_enabled => {
-            let has_own = |service: &Service| entries(service).any(|entry| is_own(client, service, entry));
+            let has_own = |service: &Service| {
+                entries(service).any(|entry| is_own(client, is_handed_over, service, entry))
+            };
             if services
                 .all()
                 .iter()
@@ -53,10 +70,16 @@ pub(super) async fn reconcile_marker(client: &Client, is_enabled: bool) -> Outco
 
 /// Removes this controller's addresses from `status`, which is a copy of the Service's. Returns the wait of a
 /// Service that has no other address.
-pub(super) fn withdraw(client: &Client, service: &Service, status: &mut ServiceStatus) -> Option<Wait> {
+pub(super) fn withdraw(
+    client: &Client,
+    handover: &Handover,
+    service: &Service,
+    status: &mut ServiceStatus,
+) -> Option<Wait> {
+    let is_handed_over = handover.is_done(client);
     let (own, others): (Vec<_>, Vec<_>) = entries(service)
         .cloned()
-        .partition(|entry| is_own(client, service, entry));
+        .partition(|entry| is_own(client, is_handed_over, service, entry));
     let has_address = !others.is_empty();
     if !own.is_empty() {
         let addresses = Vec::from_iter(own.into_iter().filter_map(|entry| entry.ip)).join(", ");
@@ -77,7 +100,7 @@ fn entries(service: &Service) -> impl Iterator<Item = &LoadBalancerIngress> {
 }
 
 /// Whether this controller has written an entry of a Service's status.
-fn is_own(client: &Client, service: &Service, entry: &LoadBalancerIngress) -> bool {
+fn is_own(client: &Client, is_handed_over: bool, service: &Service, entry: &LoadBalancerIngress) -> bool {
     let Some(ip) = &entry.ip else {
         return false;
     };
@@ -87,7 +110,7 @@ fn is_own(client: &Client, service: &Service, entry: &LoadBalancerIngress) -> bo
     {
         return true;
     }
-    if client.caches.services.get_key(&marker_key()).is_some() {
+    if is_handed_over {
         return false;
     }
     client.caches.nodes.all().iter().any(|node| {

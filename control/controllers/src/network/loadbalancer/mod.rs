@@ -56,6 +56,7 @@ pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
     is_enabled: bool,
+    handover: disabled::Handover,
     pool: Option<Pool>,
     choices: Mutex<Choices>,
 }
@@ -174,6 +175,7 @@ impl Controller {
             client,
             queue,
             is_enabled: config.has_load_balancer,
+            handover: disabled::Handover::default(),
             pool,
             choices: Mutex::default(),
         }
@@ -181,7 +183,7 @@ impl Controller {
 
     async fn reconcile(&self, key: &Key) -> Outcome {
         if *key == disabled::marker_key() {
-            return disabled::reconcile_marker(&self.client, self.is_enabled).await;
+            return disabled::reconcile_marker(&self.client, &self.handover, self.is_enabled).await;
         }
         let caches = &self.client.caches;
         let Some(service) = caches.services.get_key(key) else {
@@ -198,7 +200,9 @@ impl Controller {
         match &self.pool {
             // If the Service was a LoadBalancer, the API server cleared its address when the type changed.
             _ if !is_ours(&service) => {}
-            _ if !self.is_enabled => wait = disabled::withdraw(&self.client, &service, &mut status),
+            _ if !self.is_enabled => {
+                wait = disabled::withdraw(&self.client, &self.handover, &service, &mut status)
+            }
             Some(pool) if let Some(network) = pool.network() => {
                 if yielding::is_managed_elsewhere(&service, network) {
                     findings.push(status::managed_elsewhere(&service, &now));

@@ -196,6 +196,15 @@ async fn a_disabled_load_balancer_takes_its_addresses_back_and_leaves_those_of_o
         cluster.restart().await;
         cluster.settle(LIMIT).await;
         assert_eq!(shown(&cluster), (own.parse().ok(), false, true));
+        let (namespace, name) = skiff_protocol::names::load_balancer::DISABLED_MARKER;
+        cluster
+            .api
+            .remove::<Service>(namespace, name, &crate::DeleteOptions::default());
+        cluster.api.change::<Service>("default", "web", |service| {
+            service["metadata"]["labels"] = json!({"changed": "yes"});
+        });
+        cluster.settle(LIMIT).await;
+        assert_eq!(shown(&cluster), (own.parse().ok(), false, true));
 
         cluster.has_load_balancer = true;
         cluster.restart().await;
