@@ -18,7 +18,7 @@ const DOMAIN: &str = "kind";
 /// A container of the real Docker or podman.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Container {
-    /// The program of its engine.
+    /// The program and the daemon of its engine.
     #[serde(default)]
     pub engine: String,
     /// Its name, and then its aliases.

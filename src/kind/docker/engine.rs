@@ -1,10 +1,12 @@
 //! The real `docker` or `podman` behind the link.
 
 use std::{
+    env,
     ffi::OsStr,
     os::unix::process::CommandExt as _,
     path::PathBuf,
     process::{Command, Stdio},
+    sync::OnceLock,
 };
 
 use anyhow::{Context as _, Result, ensure};
@@ -15,6 +17,7 @@ use crate::{args::Engine, paths};
 pub struct RealEngine {
     pub kind: Engine,
     path: Option<PathBuf>,
+    identity: OnceLock<String>,
 }
 
 impl RealEngine {
@@ -22,7 +25,27 @@ impl RealEngine {
         Self {
             kind,
             path: paths::find_real_program(kind.program()),
+            identity: OnceLock::new(),
         }
+    }
+
+    /// Returns the program's name and the address of its daemon, which variables and contexts choose.
+    pub fn identity(&self) -> &str {
+        self.identity.get_or_init(|| {
+            let daemon = match self.kind {
+                // A client that cannot tell is taken to have one daemon.
+                Engine::Docker => {
+                    let host = self.ask(&["context", "inspect", "--format={{.Endpoints.docker.Host}}"]);
+                    host.unwrap_or_default()
+                }
+                Engine::Podman => String::from_iter(
+                    ["CONTAINER_HOST", "CONTAINER_CONNECTION"]
+                        .into_iter()
+                        .flat_map(env::var),
+                ),
+            };
+            format!("{} {}", self.kind.program(), daemon.trim())
+        })
     }
 
     pub fn is_installed(&self) -> bool {

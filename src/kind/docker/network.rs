@@ -135,6 +135,9 @@ fn refresh(real: &RealEngine, base: &Paths, known: &Container) -> Result<Option<
     let [name, _, aliases @ ..] = &known.names[..] else {
         return Ok(None);
     };
+    if known.engine != real.identity() {
+        return Ok(None);
+    }
     // The record stays, because the engine may only be stopped.
     let Ok(object) = real.inspect(None, name) else {
         return Ok(None);
@@ -155,7 +158,7 @@ fn refresh(real: &RealEngine, base: &Paths, known: &Container) -> Result<Option<
 fn refresh_all(real: &RealEngine, base: &Paths) -> Result<()> {
     // The records are read first, so that one which another command adds meanwhile is not taken for removed.
     let mut records = stored::containers(base)?;
-    records.retain(|_, known| known.engine == real.kind.program());
+    records.retain(|_, known| known.engine == real.identity());
     if records.is_empty() {
         return Ok(());
     }
@@ -215,7 +218,7 @@ fn read_container(real: &RealEngine, object: &Value, aliases: &[String]) -> Resu
         Some((port.strip_suffix("/tcp")?.parse().ok()?, addresses.min()?))
     });
     Ok(Container {
-        engine: real.kind.program().to_owned(),
+        engine: real.identity().to_owned(),
         names,
         address: endpoints.find_map(|endpoint| text(&endpoint["IPAddress"]).parse().ok()),
         ports: ports.collect(),
@@ -347,7 +350,7 @@ mod tests {
         });
         let real = &RealEngine::find(Engine::Docker);
         let expected = Container {
-            engine: "docker".into(),
+            engine: real.identity().into(),
             names: ["registry", "0123456789ab", "alias"].map(String::from).into(),
             address: Some([172, 18, 0, 2].into()),
             ports: [(5000, ([127, 0, 0, 1], 5001).into())].into(),

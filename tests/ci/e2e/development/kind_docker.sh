@@ -25,6 +25,7 @@ case "\$*" in
 "ps -q --filter network=kind") grep -rl '"IPAddress": "[0-9]' $PWD/containers | sed 's|.*/||' ;;
 "network inspect kind") echo '[{"Name": "kind", "Id": "fedcba9876543210"}]' ;;
 "inspect one" | "inspect two") cat $PWD/containers/\$2 ;;
+"context inspect"*) echo "\${DOCKER_HOST:-}" ;;
 "start one" | "stop one" | "rm one") ;;
 "run --network kind two") read -r _ ;;
 "save -- app:latest") cat $PWD/$1 ;;
@@ -121,6 +122,8 @@ container two 192.0.2.2
 # The engine ends this container when it gets a line.
 timeout 60 sh -c "until docker exec $node getent hosts two.; do :; done" | docker run --network kind two
 rm containers/one
+DOCKER_HOST=other docker rm one
+resolves one.
 docker rm one
 exits 2 resolves one.
 is "$(docker network inspect fedcba987654 -f '{{.Id}} {{(index .IPAM.Config 0).Subnet}}')" "fedcba9876543210 127.243.0.0/16"

@@ -209,7 +209,10 @@ fn a_server_is_replaced_while_its_pod_runs_and_a_scripted_purge_keeps_its_volume
 
     // The first server has no quorum without this one. The advice must not be one that deletes the volume.
     eventually("two voters", || {
-        same(second.skiff("server list").succeeds()?.matches(" voter ").count(), 2)
+        same(
+            second.skiff("server list").succeeds()?.matches(" voter ").count(),
+            2,
+        )
     })?;
     let refusal = second.skiff("down --purge").fails(1)?;
     has(&refusal, &["loses the quorum", "down --yes"])?;
