@@ -66,8 +66,6 @@ fn main() -> ExitCode {
         return conclude(Ok(skiff_runtime::cli::main(&args)));
     }
     skiff_sys::names::disable_nss_modules();
-    // Libraries such as kube use this provider. The call fails only if there is one already.
-    let _ = skiff_socket::tls::ring_provider().install_default();
     skiff_volume_backup::serve_if_launched();
     skiff_control::set_commit(env!("SKIFF_COMMIT"));
     if let Some(result) = envtest::run_if_named() {

@@ -176,6 +176,8 @@ fn start(
     let spawner = spawner.join(&[lock.as_fd()]).context("start the spawner")?;
     log::start_writer().context("start the log thread")?;
     fatal::exit_on_panic();
+    // An error only means that another part of the process was first.
+    let _ = skiff_socket::tls::ring_provider().install_default();
     let mut control = tokio::runtime::Builder::new_multi_thread();
     control
         .worker_threads(2)

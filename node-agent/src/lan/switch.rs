@@ -115,6 +115,8 @@ pub fn run(config: SwitchConfig, load: Load<'_>, reached: &dyn Fn(Stage) -> Resu
     enter_namespaces(&config)?;
     descriptors::raise();
     fatal::exit_on_panic();
+    // An error only means that another part of the process was first.
+    let _ = skiff_socket::tls::ring_provider().install_default();
     let mut handover = Handover::default();
     let predecessor = Predecessor::find(&config.dir, &mut handover, reached)?;
     let runtimes = Runtimes::start(tokio::runtime::Builder::new_current_thread(), 1)

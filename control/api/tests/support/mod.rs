@@ -205,7 +205,13 @@ impl Cluster {
     pub fn client(&self, identity: Option<&Identity>) -> anyhow::Result<Client> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(self.ca_pem.as_bytes())?)?;
-        let builder = skiff_socket::tls::client().with_root_certificates(roots);
+        // Each request has a handshake, in which the server would choose the far slower P-384.
+        let mut provider = skiff_socket::tls::ring_provider();
+        provider.kx_groups = vec![rustls::crypto::ring::kx_group::X25519];
+        #[expect(clippy::disallowed_methods, reason = "the server has no P-521 certificate")]
+        let builder = rustls::ClientConfig::builder_with_provider(provider.into())
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots);
         let tls = match identity {
             Some(identity) => builder.with_client_auth_cert(
                 vec![CertificateDer::from_pem_slice(

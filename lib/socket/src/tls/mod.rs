@@ -20,18 +20,13 @@ use rustls::{
 
 pub use self::authorities::{Authorities, host_roots};
 
-/// Returns the cryptography of every TLS connection, which is that of ring. A client sends a key share for
-/// the first group, so that is X25519. The default of rustls, P-384, takes milliseconds on each side.
+/// Returns the cryptography of every TLS connection, which is that of ring.
 #[expect(
     deprecated,
     reason = "ring has no post-quantum key exchange, but aws-lc would be a second library beside it"
 )]
 pub fn ring_provider() -> CryptoProvider {
-    use ring::kx_group::{SECP256R1, SECP384R1, X25519};
-    CryptoProvider {
-        kx_groups: vec![X25519, SECP256R1, SECP384R1],
-        ..ring::default_provider()
-    }
+    ring::default_provider()
 }
 
 /// Returns the algorithms by which the signatures of servers are verified: those of ring, and ECDSA on P-521
@@ -164,27 +159,6 @@ impl<F: Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync> ServerCertVer
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_handshake_agrees_on_x25519() {
-        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
-        let certificate = rcgen::CertificateParams::default().self_signed(&key).unwrap();
-        let server = rustls::ServerConfig::builder_with_provider(ring_provider().into())
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(vec![certificate.into()], key.serialize_der().try_into().unwrap())
-            .unwrap();
-        let mut server = rustls::ServerConnection::new(server.into()).unwrap();
-        let client = unverified_client().with_no_client_auth();
-        let mut client = rustls::ClientConnection::new(client.into(), "test".try_into().unwrap()).unwrap();
-        let mut hello = Vec::new();
-        client.write_tls(&mut hello).unwrap();
-        server.read_tls(&mut hello.as_slice()).unwrap();
-        server.process_new_packets().unwrap();
-        let group = server.negotiated_key_exchange_group().unwrap();
-        assert_eq!(group.name(), rustls::NamedGroup::X25519);
-    }
 
     #[test]
     fn every_verifier_offers_p521_as_gos_clients_do() {
