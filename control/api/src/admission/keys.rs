@@ -205,6 +205,7 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/join-token",
             "skiff.dev/merged",
             "skiff.dev/server-given",
+            "skiff.dev/servers",
             "skiff.dev/kind",
             "skiff.dev/whiteout",
             "skiff.dev/incomplete",
@@ -213,6 +214,7 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/PortInUse",
             "skiff/oci",
             "skiff/images",
+            "skiff/servers",
         ],
     ),
 ];

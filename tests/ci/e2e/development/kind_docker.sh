@@ -110,7 +110,7 @@ container() {
     printf '[{"Id": "%s", "Name": "/%s", "NetworkSettings": {"Networks": {"kind": {"IPAddress": "%s"}}}}]' \
         "$1" "$1" "$2" >"containers/$1"
 }
-records() { cat "$(find "$HOME" -name kind-network.json)"; }
+records() { cat "$(find "$HOME/../state/data" -maxdepth 2 -name kind-network.json)"; }
 container one 192.0.2.2
 docker start one
 resolves one.

@@ -244,7 +244,7 @@ fn another_controller_takes_over(host: &Host, ns: &Namespace<'_>) -> Result<()> 
     let patch = Patch::Merge(status);
     ns.cluster()
         .block_on(services.patch_status("web", &PatchParams::default(), &patch))?;
-    let fetch = format!("exec deployment/web -- timeout 2 wget -q -O - {FOREIGN}:9001");
+    let fetch = format!("exec deployment/web -- busybox timeout 2 wget -q -O - {FOREIGN}:9001");
     eventually("an answer to the pod", || {
         has(&ns.kubectl(fetch.as_str()).succeeds()?, &["Hello from web"])
     })?;

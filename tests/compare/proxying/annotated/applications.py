@@ -80,6 +80,8 @@ class Applications:
                     fields = "X-User: ann\r\nX-Other: 1\r\nSet-Cookie: session=1\r\nWWW-Authenticate: Bearer\r\n"
                 elif "location" in query:
                     fields = f"Location: {query['location']}\r\n"
+                elif "padding" in query:
+                    fields = f"X-Padding: {'a' * int(query['padding'])}\r\n"
                 elif "grant" in query:
                     fields = "Access-Control-Allow-Origin: https://own.test\r\n"
                 connection.sendall(f"HTTP/1.1 {status} X\r\n{fields}Connection: close\r\nContent-Length: 0\r\n\r\n".encode())

@@ -119,6 +119,7 @@ BACKENDS = [
     one("small-body", {"proxy-body-size": "1k"}, ask(200, "POST /", body=b"x" * 1024), ask(413, "PUT /", body=b"x" * 1025),
         ask(413, "POST /", CHUNKED, body=b"x" * 1025)),
     one("any-body", {"proxy-body-size": "0"}, ask(200, "POST /", body=b"x" * (3 << 20))),
+    one("large-head", {"proxy-buffer-size": "128k"}, ask(200, "GET /?padding=100000"), ask(502, "GET /?padding=140000")),
     one("buffered", {"proxy-request-buffering": "on"}, ask(200, "POST /", CHUNKED, body=b"x" * 100_000)),
     one("streamed", {"proxy-request-buffering": "off"}, ask(200, "POST /", CHUNKED, body=b"x" * 100_000)),
     one("connect-timeout", {"proxy-connect-timeout": "1"}, ask(504), service="unresponsive"),
