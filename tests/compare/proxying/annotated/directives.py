@@ -152,6 +152,8 @@ class Location:
     def forwarding(self) -> str:
         text = f"client_max_body_size {self.values.get('proxy-body-size', '1m')};"
         text += f"proxy_request_buffering {self.values.get('proxy-request-buffering', 'on')};"
+        if size := self.values.get("proxy-buffer-size"):
+            text += f"proxy_buffer_size {size}; proxy_buffers 4 {size};"
         for stage, default in (("connect", 5), ("send", 60), ("read", 60)):
             text += f"{self.module}_{stage}_timeout {self.values.get(f'proxy-{stage}-timeout', default)}s;"
         if "proxy-redirect-from" in self.values:
