@@ -121,7 +121,7 @@ records | exits 1 grep -F 192.0.2.2
 container two 192.0.2.2
 # The engine ends this container when it gets a line.
 timeout 60 sh -c "until docker exec $node getent hosts two.; do :; done" | docker run --network kind two
-rm containers/one
+rm containers/*
 DOCKER_HOST=other docker rm one
 resolves one.
 docker rm one

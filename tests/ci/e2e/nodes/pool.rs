@@ -231,7 +231,7 @@ fn the_holder_of_a_port_gets_no_clients_of_another_namespaces_pool_address(user:
     another_controller_takes_over(&host, &blue)
 }
 
-/// Disables the built-in load balancer, and acts as MetalLB would for the Service `web` with the port 9001.
+/// Disables the built-in load balancer, and acts as kube-vip would for the Service `web` with the port 9001.
 fn another_controller_takes_over(host: &Host, ns: &Namespace<'_>) -> Result<()> {
     const FOREIGN: &str = "198.51.100.50";
     host.skiff("down").succeeds()?;
@@ -239,6 +239,8 @@ fn another_controller_takes_over(host: &Host, ns: &Namespace<'_>) -> Result<()> 
     options.extend(["--unset=load-balancer-pool", "--disable=servicelb"].map(str::to_owned));
     host.up(options).succeeds()?;
     told(ns, "web", &format!("Removed {FIRST}"))?;
+    let machine = host.link().netns();
+    machine.ip(&format!("address add {FOREIGN}/32 dev lo"))?;
     let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": FOREIGN}]}}});
     let services: Api<Service> = ns.api();
     let patch = Patch::Merge(status);
