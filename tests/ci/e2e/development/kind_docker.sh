@@ -119,8 +119,8 @@ container one ""
 docker stop one
 records | exits 1 grep -F 192.0.2.2
 container two 192.0.2.2
-# The engine ends this container when it gets a line.
-timeout 60 sh -c "until docker exec $node getent hosts two.; do :; done" | docker run --network kind two
+# The engine ends this container when it gets a line. The watcher inherits descriptor 3, so cat waits for its last update.
+timeout 60 sh -c "until docker exec $node getent hosts two.; do :; done" | docker run --network kind two 3>&1 | cat
 rm containers/*
 DOCKER_HOST=other docker rm one
 resolves one.
