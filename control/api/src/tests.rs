@@ -22,7 +22,7 @@ const LAYERS: &[&str] = &[
     "storage",
     "metrics response",
     "request tunnels",
-    "budget emulation members selector",
+    "administration budget emulation members selector",
     "component confirmation earlier_releases front_proxy profile range recent series status",
 ];
 
