@@ -1,6 +1,10 @@
 //! The cluster's health for the commands: it is shown by `skiff status`, and asked before a server stops.
 
-use std::time::Duration;
+use std::{
+    fs::{File, TryLockError},
+    io,
+    time::Duration,
+};
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use hyper::Request;
@@ -17,6 +21,9 @@ use crate::{
 
 /// The time for an answer, which exceeds a server's waits for its leader and for the other members.
 const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The time for a server to end its look for an [`Announcement`].
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Fetches the health.
 pub async fn ask(client: &Client) -> Result<Health> {
@@ -71,25 +78,77 @@ pub fn require_no_finding(health: &Health) -> Result<()> {
     Ok(())
 }
 
-/// Asks for confirmation if stopping the servers in these directories would lose the quorum of the others, or
-/// if that cannot be told. Starts no thread.
-pub fn confirm_stop<'a>(cluster: &Paths, servers: impl IntoIterator<Item = &'a Paths>) -> Result<()> {
-    let warning = match stop_impact(cluster, servers) {
-        Ok(StopImpact::KeepsQuorum | StopImpact::StopsAllVoters | StopImpact::NoQuorum) => return Ok(()),
-        Ok(StopImpact::LosesQuorum { working, voters }) => format!(
-            "this loses the quorum: only {working} of {voters} servers would work, so the API would refuse \
-             writes until enough of them are back"
-        ),
-        Err(error) => format!(
-            "cannot tell whether this loses the quorum: {}",
-            output::error_chain(&error)
-        ),
-    };
-    eprintln!("skiff: warning: {warning}");
-    output::confirm_change("Continue?")
+/// The announcement that some servers are about to stop. Until it is dropped or they have restarted, the health
+/// does not count them as working.
+///
+/// Each command announces its stop before it asks for the health. Of two commands on different machines, at
+/// least one therefore knows of the other. The announcement is a lock on the record of the server's process, so
+/// it also ends when the command is killed.
+#[derive(Default)]
+#[must_use]
+pub struct Announcement {
+    _locks: Vec<File>,
 }
 
-fn stop_impact<'a>(cluster: &Paths, servers: impl IntoIterator<Item = &'a Paths>) -> Result<StopImpact> {
+impl Announcement {
+    /// Announces the stop of the servers in these directories.
+    pub fn new(servers: &[&Paths]) -> Result<Self> {
+        let mut locks = Vec::new();
+        for server in servers {
+            for record in process::open_records(&server.run, "server")? {
+                // If the lock stays taken, another command has made the same announcement.
+                locks.extend(process::lock(record, LOCK_TIMEOUT)?);
+            }
+        }
+        Ok(Self { _locks: locks })
+    }
+
+    /// Whether the stop of the server in these directories is announced.
+    pub fn exists(server: &Paths) -> io::Result<bool> {
+        for record in process::open_records(&server.run, "server")? {
+            match record.try_lock_shared() {
+                Ok(()) => {}
+                Err(TryLockError::WouldBlock) => return Ok(true),
+                Err(TryLockError::Error(error)) => return Err(error),
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Announces the stop of the servers in these directories. Unless the user has said `yes`, asks for confirmation
+/// if that would lose the quorum of the others, or if that cannot be told. Starts no thread.
+pub fn confirm_stop(cluster: &Paths, servers: &[&Paths], yes: bool) -> Result<Announcement> {
+    let announcement = Announcement::new(servers);
+    if yes {
+        // The announcement is for other commands, and its failure must not keep a server from being stopped.
+        return Ok(announcement.unwrap_or_default());
+    }
+    let announcement = announcement.context("announce the stop")?;
+    if let Some(warning) = warning(stop_impact(cluster, servers)) {
+        eprintln!("skiff: warning: {warning}");
+        output::confirm_change("Continue?")?;
+    }
+    Ok(announcement)
+}
+
+/// Returns the reason against a stop with this impact, if there is one.
+pub fn warning(impact: Result<StopImpact>) -> Option<String> {
+    match impact {
+        Ok(StopImpact::KeepsQuorum | StopImpact::StopsAllVoters | StopImpact::NoQuorum) => None,
+        Ok(StopImpact::LosesQuorum { working, voters }) => Some(format!(
+            "this loses the quorum: only {working} of {voters} servers would work, so the API would refuse \
+             writes until enough of them are back"
+        )),
+        Err(error) => Some(format!(
+            "cannot tell whether this loses the quorum: {}",
+            output::error_chain(&error)
+        )),
+    }
+}
+
+/// Asks what stopping the servers in these directories does to the quorum. Blocks.
+pub fn stop_impact(cluster: &Paths, servers: &[&Paths]) -> Result<StopImpact> {
     let mut ids = Vec::new();
     let mut members = Vec::new();
     for server in servers {

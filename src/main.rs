@@ -39,6 +39,7 @@ mod store_origin;
 mod systemd;
 mod teardown;
 mod topology;
+mod upgrade;
 
 use std::process::ExitCode;
 
@@ -73,6 +74,9 @@ fn main() -> ExitCode {
     }
     if let Some(code) = kind::run_if_named() {
         return code;
+    }
+    if let Some(result) = cli::check_start_if_asked() {
+        return conclude(result.map(|()| 0));
     }
     completion::serve_if_asked();
     let result = Invocation::parse(std::env::args_os()).and_then(|invocation| run(&invocation));
@@ -137,6 +141,7 @@ fn run(invocation: &Invocation) -> Result<i32> {
         Command::Kubeconfig(args) => commands::kubeconfig::run(paths, args),
         Command::Install(command) => install::install(paths, command, selectors, file, given),
         Command::Uninstall(args) => install::uninstall(paths, args),
+        Command::Upgrade(args) => commands::upgrade::run(choice, args),
         Command::Kubectl { args } => kubectl::run(Some(choice), args),
         Command::Token(args) => token::run(choice, args),
         Command::PodRange(action) => commands::pod_range::run(paths, action),

@@ -227,7 +227,7 @@ pub fn lock(file: File, timeout: Duration) -> std::io::Result<Option<File>> {
 }
 
 /// Returns the device and inode number that identify a file.
-fn inode(path: impl AsRef<Path>) -> Option<(u64, u64)> {
+pub fn inode(path: impl AsRef<Path>) -> Option<(u64, u64)> {
     let found = std::fs::metadata(path).ok()?;
     Some((found.dev(), found.ino()))
 }
@@ -291,6 +291,16 @@ pub fn register(run: &Path, role: &str) -> Result<()> {
 pub fn running(run: &Path, role: &str) -> impl Iterator<Item = Process> {
     let files = [file(run, role), foreground_file(run, role)];
     files.into_iter().filter_map(|file| Process::load(&file))
+}
+
+/// Opens the records of the running processes of a role. A new process replaces its file, and with it any lock
+/// on that.
+pub fn open_records(run: &Path, role: &str) -> std::io::Result<Vec<File>> {
+    let files = [file(run, role), foreground_file(run, role)].into_iter();
+    let running = files.filter(|file| Process::load(file).is_some());
+    running
+        .filter_map(|file| skiff_support::absence::if_present(File::open(file)).transpose())
+        .collect()
 }
 
 pub fn is_running(run: &Path, role: &str) -> bool {

@@ -143,6 +143,7 @@ pub async fn start(mut config: Config) -> Result<Member> {
         store_dir: config.data_dir.join("store"),
         serving: serving.clone(),
         to_members: tls_to_members.clone(),
+        administration: config.administration.clone(),
     });
     let tasks = Tasks::default();
     spawn_store_tasks(&config, &tasks, &store, &membership)?;

@@ -81,6 +81,8 @@ pub(crate) async fn run(
     tokio::spawn(fatal::exit_with_essential(tasks.clone()));
 
     let node = NodeContext::connect(config.client(), &tasks).await?;
+    let serve_upgrades = |upgrades| crate::upgrade::serve(&node.transfers, upgrades);
+    let _upgrades = config.upgrades.clone().map(serve_upgrades);
     let images = ImageStore::open(config.images(entered)).context("open the image store")?;
     let kubelet = KubeletSocket::bind(&config.kubelet, config.node_ip, &config.node_port_addresses)?;
     let (traffic, traffic_starter) = Traffic::new(traffic_config, Arc::clone(&node), kubelet.port(), &tasks);

@@ -96,6 +96,8 @@ pub struct Config {
     pub is_temporary: bool,
     /// The logs of the system pods of a kind cluster; `None` in any other.
     pub system_logs: Option<crate::SystemLogs>,
+    /// Carries out the operations of `skiff upgrade`.
+    pub upgrades: Option<std::sync::Arc<dyn crate::Upgrades>>,
 }
 
 impl Config {

@@ -28,6 +28,7 @@ mod node_files;
 mod registry_check;
 mod restart;
 mod stats;
+mod upgrade;
 
 /// The volumes that a node stores for the built-in provisioner.
 pub mod volumes {
@@ -74,6 +75,7 @@ pub use self::{
         taint::Taint,
     },
     restart::RestartConfig,
+    upgrade::Upgrades,
 };
 
 /// A stage that the agent has reached.

@@ -43,6 +43,7 @@ fn main() {
         machine: None,
         image_cache: None,
         is_temporary: false,
+        upgrades: None,
         system_logs: None,
         mirrors: Vec::new(),
         registries: Default::default(),

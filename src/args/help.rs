@@ -24,7 +24,7 @@ const COMMON: &str =
 const HEADINGS: [(&str, &str); 11] = [
     (
         "Starting",
-        "servers timeout forget-flags unset dry-run token local-server recover yes",
+        "servers timeout forget-flags unset dry-run token local-server recover yes allow-upgrades",
     ),
     (
         "API server",

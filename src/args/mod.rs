@@ -11,6 +11,7 @@ mod install;
 mod node;
 mod pod_range;
 mod token;
+mod upgrade;
 mod volume;
 mod volume_backup;
 
@@ -28,6 +29,7 @@ pub use self::{
     node::NodeAction,
     pod_range::PodRangeAction,
     token::{TokenAction, TokenArgs, TokenKind},
+    upgrade::UpgradeArgs,
     volume::{AccessArgs, ClaimArgs, ClaimCommand, CopyArgs, LocalVolumeCommand, VolumeArgs, VolumeCommand},
     volume_backup::{
         AddRepositoryArgs, AdoptBackupsArgs, ListBackupsArgs, RecoverVolumeArgs, RepositoryArgs,
@@ -119,6 +121,9 @@ pub struct ServerCommand {
     /// Open the cluster to other machines
     #[arg(long, conflicts_with = "local_only")]
     lan: bool,
+    /// Let the cluster's administrator replace this machine's binary with `skiff upgrade`
+    #[arg(long)]
+    allow_upgrades: bool,
     /// Recover from a permanent loss of quorum: after confirmation, this server becomes the only member
     #[arg(long, conflicts_with = "join")]
     pub recover: bool,

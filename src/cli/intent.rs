@@ -43,6 +43,8 @@ impl Command {
             Self::Status(_) | Self::Services(_) | Self::SupportBundle { .. } | Self::Backup(_) => {
                 (Either, Reads)
             }
+            Self::Upgrade(upgrade) if upgrade.dry_run => (Either, Reads),
+            Self::Upgrade(_) => (Either, Destroys),
             Self::Kubectl { .. } | Self::Dashboard(_) | Self::Why(_) => (Api, Reads),
             Self::Node(action) => match action {
                 NodeAction::Clean { .. } | NodeAction::SwitchMonitor => (Starts, Reads),

@@ -10,6 +10,7 @@ use crate::{
     choice::{self, Choice, Selectors, Sourced},
     cluster_lock::ClusterLock,
     settings::{ConfigFile, GivenSettings, Source},
+    upgrade::CHECK_COMMAND,
 };
 
 /// A command that is ready to run.
@@ -89,6 +90,24 @@ impl Invocation {
         }
         Ok(lock)
     }
+}
+
+/// Answers [`CHECK_COMMAND`], by which a running server or agent asks this binary whether it understands that
+/// process's command line and configuration file. The answer is this binary's version.
+///
+/// It chooses no cluster, because a rootless agent asks from its user namespace, where it seems to be root.
+pub fn check_start_if_asked() -> Option<Result<()>> {
+    let mut words = std::env::args_os().skip(1).peekable();
+    if words.peek()? != CHECK_COMMAND {
+        return None;
+    }
+    let check = || {
+        let matches = Cli::command().try_get_matches_from(words)?;
+        selectors(matches.subcommand().map_or(&matches, |(_, inner)| inner))?;
+        crate::output::say!("skiff {}", env!("CARGO_PKG_VERSION"));
+        crate::output::finish()
+    };
+    Some(check())
 }
 
 /// Reads the configuration file, and collects everything that selects a cluster. `matches` are those of the

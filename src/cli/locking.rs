@@ -106,6 +106,8 @@ impl Command {
             Self::Monitor(_) | Self::Switch | Self::StopPods | Self::BackupStep(_) => Use::Nothing,
             // The keeper's `skiff up` and its purge each take the lock. In between, the user's command may.
             Self::With(_) | Self::Keep { .. } => Use::Nothing,
+            // The servers that it restarts may be this machine's, and take the lock themselves.
+            Self::Upgrade(_) => Use::Nothing,
             Self::Check(_)
             | Self::Clusters(_)
             | Self::Completion { .. }

@@ -15,13 +15,13 @@ use std::{ffi::OsString, path::PathBuf};
 
 use clap::{Parser, Subcommand};
 
-pub use self::invocation::Invocation;
+pub use self::invocation::{Invocation, check_start_if_asked};
 use crate::{
     args::{
         AgentArgs, BackupArgs, BackupStep, CheckArgs, DashboardArgs, EnvtestAction, ExecArgs, FormatArgs,
         ImageArgs, InstallCommand, KindAction, KubeconfigArgs, ManifestsAction, NodeAction, PodRangeAction,
         RestoreArgs, ServerCommand, ServicesArgs, SnapshotArgs, StartArgs, TokenArgs, UninstallArgs, UpArgs,
-        VolumeArgs, WhyArgs, WithArgs, help,
+        UpgradeArgs, VolumeArgs, WhyArgs, WithArgs, help,
     },
     settings::{
         CONFIG_VARIABLE,
@@ -104,6 +104,8 @@ pub enum Command {
     Install(InstallCommand),
     /// Stop and remove the services of `skiff install`; the data stays unless --purge is given
     Uninstall(UninstallArgs),
+    /// Upgrade every server and node to a new release, one at a time; pods keep running
+    Upgrade(UpgradeArgs),
     /// Run kubectl against this cluster, downloading it if none is installed
     #[command(disable_help_flag = true, disable_version_flag = true)]
     Kubectl {

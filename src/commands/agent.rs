@@ -14,6 +14,8 @@ use crate::{
     paths::Paths,
     process,
     settings::{FixedSettings, GivenSettings, Start},
+    systemd::{self, units},
+    upgrade::{self, Daemon, Role},
 };
 
 /// How long to wait for the previous agent to exit, as when a script restarts it.
@@ -34,6 +36,7 @@ pub fn run(
         drop(lock);
         return service::run(paths, || given.mask_token());
     }
+    upgrade::trial::count_start(Role::Agent);
     if !process::has_monitor(&paths.run) {
         crate::monitor::scope::enter();
     }
@@ -117,6 +120,8 @@ pub fn run(
         config.image_cache = node::image_cache::from_environment()?;
         config.is_temporary = std::env::var_os(super::with::TEMPORARY_VARIABLE).is_some();
     }
+    let daemon = Daemon::new(Role::Agent, paths, &start, given, gets_successor(paths));
+    config.upgrades = Some(std::sync::Arc::new(daemon.clone()));
     config.key = joined.key;
     config.node_name = name;
     config.restart = retired::config(&paths.run, "agent", settings.node.drain_timeout);
@@ -133,6 +138,7 @@ pub fn run(
             Ok(())
         }
         Stage::Running => {
+            daemon.set_ready();
             tokio::spawn(super::heap::trim_after_bursts(None));
             super::census::serve(&paths.run, "agent");
             // The monitor waits for the server's readiness, not the agent's.
@@ -144,6 +150,13 @@ pub fn run(
             Ok(())
         }
     }))
+}
+
+/// Whether another agent is sure to start when this one ends. A rootless agent cannot start its successor
+/// itself, because it cannot leave its user namespace.
+fn gets_successor(paths: &Paths) -> bool {
+    let is_service = std::env::var_os("NOTIFY_SOCKET").is_some();
+    process::has_monitor(&paths.run) || (is_service && systemd::installed(paths).contains(&units::AGENT))
 }
 
 /// Fails if another agent keeps running with these directories. Call this before joining, which would replace

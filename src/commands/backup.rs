@@ -1,6 +1,6 @@
 //! `skiff backup`: the cluster in one file.
 
-use std::{fs::File, io};
+use std::{fs::File, io, path::Path};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
@@ -24,6 +24,16 @@ use crate::{
 /// Writes a backup of a running cluster, or of this machine's data directory while its server is stopped.
 pub fn save(choice: &Choice, args: &BackupArgs) -> Result<()> {
     let encryptor = encryption::encryptor(&args.recipient, args.passphrase_file.as_deref())?;
+    write(choice, &args.file, encryptor, args.objects_only)
+}
+
+/// Writes a backup as [`save`] does, with keys that have been read.
+pub fn write(
+    choice: &Choice,
+    file: &Path,
+    encryptor: Option<age::Encryptor>,
+    objects_only: bool,
+) -> Result<()> {
     if let Some(paths) = choice.server_paths() {
         ensure!(
             FixedSettings::read(&paths.data)?.is_some() && paths.ca_key().exists(),
@@ -31,7 +41,7 @@ pub fn save(choice: &Choice, args: &BackupArgs) -> Result<()> {
             paths.data
         );
     }
-    let target = output::regular_file(&args.file, "give the path of a regular file for the backup")?;
+    let target = output::regular_file(file, "give the path of a regular file for the backup")?;
     // The unencrypted snapshot has no name, and is not beside the backup, whose disk may not be trusted. A
     // server's data directory holds the same data anyway.
     let dir = choice
@@ -43,13 +53,13 @@ pub fn save(choice: &Choice, args: &BackupArgs) -> Result<()> {
     let snapshot = snapshots::path_of(&unnamed);
     let sources = Sources::new(choice);
     let (coverage, saved) = match Coverage::in_snapshot(&snapshot) {
-        Ok(coverage) if args.objects_only => (coverage, Vec::new()),
+        Ok(coverage) if objects_only => (coverage, Vec::new()),
         Ok(coverage) => {
             let saved = sources.select(&coverage)?;
             (coverage, saved)
         }
         // The volumes would only be named, and a damaged object must not prevent every backup.
-        Err(_) if args.objects_only => (Vec::new(), Vec::new()),
+        Err(_) if objects_only => (Vec::new(), Vec::new()),
         Err(error) => return Err(error.context("cannot list the volumes; pass --objects-only to save none")),
     };
     let manifest = Manifest::add_volumes(manifest, &saved)?;
@@ -72,7 +82,7 @@ pub fn save(choice: &Choice, args: &BackupArgs) -> Result<()> {
     })?;
     snapshots::print(&summary);
     volumes::report_saved(&coverage, &included);
-    say!("saved {}", args.file.display());
+    say!("saved {}", file.display());
     if !is_encrypted {
         say!("It is not encrypted and contains the cluster's keys and Secrets: keep it private.");
     }

@@ -50,16 +50,14 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
     let has_layout = topology::Layout::exists(&paths.data);
     let has_data = is_marked(&paths.data) || !topology::Node::others(paths).is_empty();
     // A cluster of local nodes stops as a whole.
-    if !has_layout && !args.yes {
-        let confirmed = health::confirm_stop(paths, [paths]);
-        // The usual advice, to add --yes, would cost a script the volumes that it keeps.
-        ensure!(
-            confirmed.is_ok() || !args.purge,
-            "nothing was changed; to go on, first run {}",
-            remedy!("down --yes")
-        );
-        confirmed?;
-    }
+    let announcement = health::confirm_stop(paths, &[paths], has_layout || args.yes);
+    // The usual advice, to add --yes, would cost a script the volumes that it keeps.
+    ensure!(
+        announcement.is_ok() || !args.purge || args.yes,
+        "nothing was changed; to go on, first run {}",
+        remedy!("down --yes")
+    );
+    let _announcement = announcement?;
     let consent = Consent::obtain(paths, args)?;
     let other_nodes = local_nodes::remove::Purge::prepare(paths, args)?;
     paths.secure_run_dir()?;

@@ -21,7 +21,9 @@ use super::{check, down, server};
 use crate::{
     args::{InstallCommand, UninstallArgs},
     choice::Selectors,
-    executor, host,
+    executor,
+    health::{self, Announcement},
+    host,
     join::{self, NodeCredentials},
     kubeconfig, members,
     node::{self, readiness},
@@ -99,9 +101,8 @@ pub fn install(
     // The default run directory may have appeared with lingering.
     let run_dir = selectors.run_dir.clone().map(|given| given.value);
     let paths = &Paths::resolve(Some(paths.data.clone()), run_dir)?;
-    if matches!(command, InstallCommand::Server { yes: false, .. }) {
-        confirm_restart(paths, &units)?;
-    }
+    let yes = matches!(command, InstallCommand::Server { yes: true, .. });
+    let _announcement = confirm_restart(paths, &units, yes)?;
     paths.create()?;
     let has_joined = match plan.server {
         Some(server) => {
@@ -338,13 +339,17 @@ fn join_as_node(paths: &Paths, plan: &Plan<'_>, name: &str) -> Result<bool> {
 }
 
 /// Asks for confirmation if [`apply`] will restart a server that the quorum needs.
-fn confirm_restart(paths: &Paths, units: &[(&'static str, String)]) -> Result<()> {
+fn confirm_restart(
+    paths: &Paths,
+    units: &[(&'static str, String)],
+    yes: bool,
+) -> Result<Option<Announcement>> {
     for (unit, text) in units.iter().filter(|(unit, _)| *unit == SERVER) {
         if systemd::read(unit)?.as_ref() != Some(text) || !runs_our_program(paths, "server") {
-            crate::health::confirm_stop(paths, [paths])?;
+            return health::confirm_stop(paths, &[paths], yes).map(Some);
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 fn runs_our_program(paths: &Paths, role: &'static str) -> bool {

@@ -34,6 +34,7 @@ pub mod status;
 pub mod support_bundle;
 pub mod token;
 pub mod up;
+pub mod upgrade;
 pub mod volume;
 pub mod why;
 pub mod with;

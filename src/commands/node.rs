@@ -36,7 +36,7 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
         }),
         NodeAction::Stop { list, timeout, yes } => change(cluster, |layout, mut state| {
             let nodes = layout.select(cluster, &list.nodes)?;
-            confirm_stop(cluster, &nodes, *yes)?;
+            let _announcement = confirm_stop(cluster, &nodes, *yes)?;
             stop::shut_down(cluster, &mut state, &nodes, seconds(timeout))?;
             report(&nodes, "stopped");
             Ok(())
@@ -69,7 +69,7 @@ pub fn down(cluster: &Paths, id: NodeId, yes: bool) -> Result<()> {
     let nodes = [Node::new(cluster, id)];
     match topology::is_running(cluster) {
         true => change(cluster, |_, mut state| {
-            confirm_stop(cluster, &nodes, yes)?;
+            let _announcement = confirm_stop(cluster, &nodes, yes)?;
             stop::shut_down(cluster, &mut state, &nodes, monitor::STOP_TIMEOUT)
         })?,
         false => stop::halt(&nodes, Stopping::Graceful)?,
@@ -78,11 +78,9 @@ pub fn down(cluster: &Paths, id: NodeId, yes: bool) -> Result<()> {
     Ok(())
 }
 
-fn confirm_stop(cluster: &Paths, nodes: &[Node], yes: bool) -> Result<()> {
-    if yes {
-        return Ok(());
-    }
-    crate::health::confirm_stop(cluster, nodes.iter().map(|node| &node.paths))
+fn confirm_stop(cluster: &Paths, nodes: &[Node], yes: bool) -> Result<crate::health::Announcement> {
+    let servers = Vec::from_iter(nodes.iter().map(|node| &node.paths));
+    crate::health::confirm_stop(cluster, &servers, yes)
 }
 
 /// Runs `work` on a running cluster.

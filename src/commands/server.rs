@@ -32,6 +32,7 @@ use crate::{
     process, server_address, server_state, server_url,
     settings::{FixedSettings, GivenSettings, ServerArgs, Start, TlsVersion},
     store_origin,
+    upgrade::{self, Daemon, Role},
 };
 
 /// Serves until SIGTERM or SIGINT, or until one of its tasks dies. Joins first, if requested and not done
@@ -61,6 +62,7 @@ fn serve(
     given: &GivenSettings,
     cluster_lock: Option<ClusterLock>,
 ) -> Result<()> {
+    upgrade::trial::count_start(Role::Server);
     super::census::start_if_asked();
     given.mask_token();
     let start = Start::of_process(paths, given, command.start.forget_flags)?;
@@ -145,6 +147,8 @@ fn serve(
     let mut names = args.tls_san.clone();
     names.extend(args.virtual_ip.map(|ip| ip.to_string()));
     let is_kind = crate::topology::is_of_kind(paths)?;
+    // A restart with the same command line would recover again, and drop the members that have joined since.
+    let daemon = Daemon::new(Role::Server, paths, &start, given, !command.recover);
     let config = member::Config {
         data_dir: paths.data.clone(),
         listener,
@@ -187,6 +191,7 @@ fn serve(
             paths,
             pki.clone(),
             support_bundle::machine_part,
+            daemon.clone(),
         ))),
         pki: pki.clone(),
     };
@@ -223,6 +228,7 @@ fn serve(
             tasks.spawn_essential_until_stop("manifests", applying);
         }
         notify::ready().context("send the readiness notification")?;
+        daemon.set_ready();
         tasks.spawn_essential_until_stop("kubeconfig", kubeconfig.run(member.members()));
         let ended = tokio::select! {
             () = &mut shutdown => Ok(()),
@@ -244,7 +250,12 @@ fn serve(
             tracing::warn!(?error, "cannot remove the virtual IP; it expires by itself");
         }
         ended
-    })
+    })?;
+    // A monitor starts the next server itself, outside the namespaces that this one may have entered.
+    if daemon.is_restarting() && !process::has_monitor(&paths.run) {
+        return Err(daemon.start_again());
+    }
+    Ok(())
 }
 
 /// Tells the log, alerts, `skiff why` and the commands that name the virtual IP if the cluster is a restored

@@ -70,9 +70,10 @@ pub fn run(paths: &Paths, args: &UpArgs, given: &GivenSettings, forget_flags: bo
     if lacks_server && !has_store {
         check::require_node(paths)?;
     }
-    if matches!(phase, Phase::Outdated) && !yes {
-        crate::health::confirm_stop(paths, [paths])?;
-    }
+    let _announcement = match phase {
+        Phase::Outdated => Some(crate::health::confirm_stop(paths, &[paths], yes)?),
+        _ => None,
+    };
     paths.create()?;
     let is_new = FixedSettings::read(&paths.data)?.is_none();
     let fixed = FixedSettings::check(&settings.server, &paths.data)?;

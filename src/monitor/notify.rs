@@ -14,6 +14,11 @@ pub fn ready() -> io::Result<()> {
     send("READY=1")
 }
 
+/// Sets the service's status text; an empty one removes it.
+pub fn status(text: &str) -> io::Result<()> {
+    send(&format!("STATUS={text}"))
+}
+
 /// Sends a notification to the supervisor, if it listens.
 pub fn send(text: &str) -> io::Result<()> {
     if let Some(socket) = socket()? {
@@ -42,6 +47,8 @@ pub fn socket() -> io::Result<Option<UnixDatagram>> {
 #[derive(Debug, Default)]
 pub struct Message {
     pub is_ready: bool,
+    /// The text that `systemctl status` is to show.
+    pub status: Option<String>,
     /// A file descriptor to store, with its name.
     pub kept: Option<(String, OwnedFd)>,
 }
@@ -51,6 +58,9 @@ pub fn forward(message: Message) -> io::Result<()> {
     if let (Some((name, descriptor)), Some(socket)) = (message.kept, socket()?) {
         sockets::send(socket, &format!("FDSTORE=1\nFDNAME={name}"), descriptor)?;
     }
+    if let Some(text) = message.status {
+        status(&text)?;
+    }
     if message.is_ready { ready() } else { Ok(()) }
 }
 
@@ -58,9 +68,11 @@ pub fn forward(message: Message) -> io::Result<()> {
 pub fn receive(socket: &UnixDatagram) -> io::Result<Message> {
     let (text, descriptor) = sockets::receive(socket)?;
     let has = |wanted| text.lines().any(|line| line == wanted);
-    let name = text.lines().find_map(|line| line.strip_prefix("FDNAME="));
+    let value = |key| text.lines().find_map(|line| line.strip_prefix(key));
+    let name = value("FDNAME=");
     Ok(Message {
         is_ready: has("READY=1"),
+        status: value("STATUS=").map(str::to_owned),
         kept: descriptor
             .filter(|_| has("FDSTORE=1"))
             .map(|descriptor| (name.unwrap_or("stored").to_owned(), descriptor)),

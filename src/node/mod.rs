@@ -123,6 +123,7 @@ pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &FixedSettings) -> sk
         registries: skiff_image::Registries::default(),
         image_cache: None,
         is_temporary: false,
+        upgrades: None,
         system_logs: None,
     }
 }

@@ -341,7 +341,7 @@ impl GivenSettings {
     pub(super) fn has_part(&self, part: Part) -> bool {
         self.scope
             .iter()
-            .any(|key| key.part == part && key.lifetime != Lifetime::Fixed && key.name != LOCAL_ONLY)
+            .any(|key| key.part == part && key.lifetime != Lifetime::Fixed && !key.is_shared())
     }
 
     /// Leaves out the configuration file.
@@ -376,6 +376,14 @@ impl GivenSettings {
     /// Returns the values that a flag or the file gives a setting.
     pub fn values(&self, name: &str) -> Option<&[String]> {
         Some(&self.flags.get(name).or(self.file.get(name))?.values)
+    }
+
+    /// Returns the path of the configuration file, or `/dev/null` if there is none.
+    pub fn config_path(&self) -> &Path {
+        if self.file_path.as_os_str().is_empty() {
+            return Path::new("/dev/null");
+        }
+        &self.file_path
     }
 
     /// Returns the settings of the command line, as they were typed.

@@ -7,8 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{JoinArgs, Layer, NodeArgs, ServerArgs, Settings};
 
-/// The one setting of a node that a server takes too.
+/// The setting that closes a machine to the network.
 pub const LOCAL_ONLY: &str = "local-only";
+/// The setting by which a machine's owner lets `skiff upgrade` replace the binary.
+pub const ALLOW_UPGRADES: &str = "allow-upgrades";
 /// The flag, and the key of the configuration file, that gives [`LOCAL_ONLY`] the opposite value.
 pub const LAN: &str = "lan";
 
@@ -168,7 +170,12 @@ impl Key {
 
     /// Whether a server without a node takes this setting.
     pub fn is_for_server(&self) -> bool {
-        self.part == Part::Server || self.name == LOCAL_ONLY
+        self.part == Part::Server || self.is_shared()
+    }
+
+    /// Whether this is a setting of a node that a server takes too.
+    pub(super) fn is_shared(&self) -> bool {
+        [LOCAL_ONLY, ALLOW_UPGRADES].contains(&self.name.as_str())
     }
 
     /// Returns the addresses that these values make skiff listen on; none for a setting of another kind.

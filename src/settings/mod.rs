@@ -155,7 +155,9 @@ impl Settings {
 
     /// Returns the command line of a monitor's server.
     pub fn server_arguments(&self) -> Vec<String> {
-        arguments(&self.layer(), |key| key.part == Part::Server)
+        arguments(&self.layer(), |key| {
+            key.part == Part::Server || key.name == key::ALLOW_UPGRADES
+        })
     }
 
     /// Returns the command line of a monitor's agent, which compares the fixed settings with its server's.

@@ -8,7 +8,7 @@ use skiff_support::versioned::Format;
 
 use super::{
     Entry, GivenSettings, Key, Layer, Lifetime, Recall, Source, arguments, earlier_releases, exposure,
-    key::{LOCAL_ONLY, Need},
+    key::{ALLOW_UPGRADES, LOCAL_ONLY, Need},
     layer::entries,
     merge,
     slot::Slots,
@@ -227,7 +227,8 @@ impl Record {
 /// Returns the form in which a restore takes over an entry of a backup; `None` if it does not. `is_closed`
 /// says that this machine's own record closes the cluster.
 fn portable(key: &Key, entry: &Entry, is_named: bool, is_closed: bool) -> Option<Entry> {
-    if entry.source == Source::Slot || key.names_this_machine(entry) {
+    // Only the owner of this machine can allow upgrades on it.
+    if entry.source == Source::Slot || key.names_this_machine(entry) || key.name == ALLOW_UPGRADES {
         return None;
     }
     let opens = key.opens(entry) || key.is_lan(entry);

@@ -73,6 +73,8 @@ pub const NODE_PROTOCOL: &str = "skiff-node/1";
 pub const CLIENT_PATH: &str = "/skiff/v1/raft/client";
 /// The protocol of a stream at [`CLIENT_PATH`]: HTTP, as if the client had connected itself.
 pub const CLIENT_PROTOCOL: &str = "skiff-client/1";
+/// The prefix of the paths at which a member passes on an administrator's operation of an upgrade.
+pub const UPGRADE_PATH: &str = "/skiff/v1/raft/upgrade/";
 /// The path at which a server joins as a member, with its token in the body.
 pub const JOIN_PATH: &str = "/skiff/v1/members/join";
 /// The prefix of all other paths about members.
@@ -195,6 +197,15 @@ pub trait Members: Send + Sync + 'static {
         path: &str,
         body: Bytes,
     ) -> Result<Value, Status>;
+
+    /// Returns this member's ID.
+    fn id(&self) -> u64;
+
+    /// Posts a request to another member, and returns its answer.
+    ///
+    /// # Errors
+    /// The code and the message of the member's refusal, or 503.
+    async fn post(&self, member: u64, path: &str, body: Bytes) -> Result<Value, Status>;
 
     /// A stream to a node that is connected to another member.
     async fn open(&self, node: &str) -> Option<BoxStream>;

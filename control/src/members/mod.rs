@@ -36,7 +36,7 @@ use tokio::sync::{Notify, SetOnce, watch};
 
 use crate::{
     earlier_releases::REMOVED_WORDS,
-    peers::{Peers, TunnelLocations},
+    peers::{DialError, Peers, TunnelLocations},
     pki::{self, Pki},
 };
 
@@ -193,6 +193,18 @@ impl Members for Membership {
         body: Bytes,
     ) -> Result<Value, Status> {
         self.request(asker, method, path, body).await
+    }
+
+    fn id(&self) -> u64 {
+        self.me()
+    }
+
+    async fn post(&self, member: u64, path: &str, body: Bytes) -> Result<Value, Status> {
+        let answer = self.peers.ask(member, Method::POST, path, body).await;
+        answer.map_err(|error| match error {
+            DialError::Refused { code, message } => Status::new(code, "", message),
+            other => Status::unavailable(skiff_support::chain(&other)),
+        })
     }
 
     async fn open(&self, node: &str) -> Option<BoxStream> {

@@ -83,6 +83,9 @@ pub struct ServerReport {
     pub disk: Disk,
     /// The reason why the server cannot write its log.
     pub write_error: Option<String>,
+    /// Whether a command has announced that it is about to stop the server.
+    #[serde(default)]
+    pub is_stopping: bool,
     /// The seconds until the signing CA expires; negative afterwards.
     pub ca_seconds_left: i64,
     /// The seconds until the first of the server's own certificates expires; negative afterwards.

@@ -4,8 +4,8 @@
 //! serves the result at [`PATH`]. Its metrics and events, `skiff status`, `skiff why` and the dashboard only
 //! show that result. [`Health::stop_impact`] tells whether the quorum survives stopping some members.
 //!
-//! A *finding* is one thing that is wrong, with its remedy. A member *works* if it answers, has caught up and
-//! can write its log.
+//! A *finding* is one thing that is wrong, with its remedy. A member *works* if it answers, has caught up,
+//! can write its log and is not about to be stopped.
 
 mod facts;
 mod finding;

@@ -52,7 +52,7 @@ pub struct MemberState {
     pub is_voter: bool,
     /// Whether the leader hears from the member.
     pub is_up: bool,
-    /// Whether the member answers, has caught up, and is not known to be unable to write.
+    /// Whether the member answers, has caught up, and is not known to be unable to write or about to stop.
     pub is_working: bool,
 }
 
@@ -82,7 +82,7 @@ impl Quorum {
         }
         let state = |member: &Member| {
             let report = facts.reports.get(&member.id);
-            let cannot_write = report.is_some_and(|report| report.write_error.is_some());
+            let is_out = report.is_some_and(|report| report.write_error.is_some() || report.is_stopping);
             // The leader takes seconds to miss a member, in which no second one may be stopped.
             let answers = member.alive && !facts.unanswered.contains(&member.id);
             MemberState {
@@ -90,7 +90,7 @@ impl Quorum {
                 name: quoted(&member.name),
                 is_voter: member.role == Role::Voter,
                 is_up: member.alive,
-                is_working: answers && member.excessive_lag().is_none() && !cannot_write,
+                is_working: answers && member.excessive_lag().is_none() && !is_out,
             }
         };
         let mut quorum = Self {

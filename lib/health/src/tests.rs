@@ -18,6 +18,7 @@ fn cluster(servers: u64) -> Facts {
             total_bytes: 1 << 40,
         },
         write_error: None,
+        is_stopping: false,
         ca_seconds_left: 3000 * DAY,
         certificate_seconds_left: 14 * DAY / 3,
         backup: Some(Backup::default()),

@@ -20,15 +20,18 @@ use skiff_control::{
         join_token::{self, Role},
     },
 };
+use skiff_node_agent::Upgrades as _;
 
 use crate::{
     backup::{BackupStatus, Manifest},
+    health::Announcement,
     local_server::LocalServer,
     manifests,
     output::error_chain,
     paths::Paths,
     settings::{FixedSettings, Record},
     topology::{self, Layout},
+    upgrade::Daemon,
 };
 
 /// A request, with the type of its answer. All but the first are for cluster administrators only.
@@ -177,14 +180,16 @@ pub struct Responder {
     pki: Arc<Pki>,
     /// Answers [`Query::Logs`].
     collect_logs: fn(&Paths) -> Value,
+    daemon: Daemon,
 }
 
 impl Responder {
-    pub fn new(paths: &Paths, pki: Arc<Pki>, collect_logs: fn(&Paths) -> Value) -> Self {
+    pub fn new(paths: &Paths, pki: Arc<Pki>, collect_logs: fn(&Paths) -> Value, daemon: Daemon) -> Self {
         Self {
             paths: paths.clone(),
             pki,
             collect_logs,
+            daemon,
         }
     }
 }
@@ -196,6 +201,14 @@ impl Administration for Responder {
             return Ok((self.collect_logs)(&self.paths));
         }
         answer(&self.paths, &self.pki, &query).map_err(|error| Status::internal(error_chain(&error)))
+    }
+
+    fn upgrade(&self, operation: &str, body: &[u8]) -> Result<Value, String> {
+        self.daemon.carry_out(operation, body)
+    }
+
+    fn is_stopping(&self) -> std::io::Result<bool> {
+        Announcement::exists(&self.paths)
     }
 }
 

@@ -76,6 +76,9 @@ settings! {
         /// Listen only on loopback, as `skiff up` does without --lan
         #[arg(long)]
         pub local_only: bool => Remembered,
+        /// Let the cluster's administrator replace this machine's binary with `skiff upgrade`
+        #[arg(long)]
+        pub allow_upgrades: bool => Remembered,
         /// TCP port on this machine's loopback that pods reach at host.skiff.internal
         #[arg(long, value_name = "PORT", value_delimiter = ',', value_parser = item::<std::num::NonZeroU16>)]
         pub host_loopback_port: Vec<std::num::NonZeroU16> => Remembered,

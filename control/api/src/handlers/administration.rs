@@ -4,7 +4,7 @@ use http::Response;
 use serde_json::json;
 
 use crate::{
-    administration::{ADMIN_PATH, SERVER_PATH},
+    administration::{ADMIN_PATH, SERVER_PATH, UPGRADE_PATH},
     app::App,
     request::{Call, RequestInfo, below, body},
     response::{self, Body},
@@ -21,6 +21,9 @@ pub(crate) fn is_ours(info: &RequestInfo) -> bool {
 pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Status> {
     if call.info.path != SERVER_PATH {
         require_cluster_admin(app, &call.user, &call.info).await?;
+    }
+    if below(&call.info.path, UPGRADE_PATH).is_some() {
+        return super::upgrade::answer(app, call).await;
     }
     let administration = app.administration.clone().ok_or_else(Status::no_such_path)?;
     let (head, incoming) = call.request.into_parts();

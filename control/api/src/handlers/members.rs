@@ -11,7 +11,7 @@ use crate::{
     app::App,
     members::{
         ADDRESS_HEADER, Announcement, CLIENT_PATH, JOIN_PATH, MEMBERS_PATH, NODE_PATH, NODE_PROTOCOL,
-        Requester, StreamKind, VERSION_HEADER,
+        Requester, StreamKind, UPGRADE_PATH, VERSION_HEADER,
     },
     request::{Call, RequestInfo, accept::Accepted, below, body},
     response::{Answer, Body, switching},
@@ -62,6 +62,11 @@ pub(crate) async fn answer(
     if call.info.path == CLIENT_PATH {
         member.ok_or_else(Status::unauthorized)?;
         return leader::accept(call);
+    }
+    if let Some(operation) = call.info.path.strip_prefix(UPGRADE_PATH) {
+        member.ok_or_else(Status::unauthorized)?;
+        let bytes = body::read(call.request.into_body()).await?;
+        return crate::response::json(&super::upgrade::carry_out(app, operation, bytes).await?);
     }
     let kinds = [StreamKind::Raft, StreamKind::Snapshot];
     if let Some(kind) = kinds.into_iter().find(|kind| kind.path() == call.info.path) {

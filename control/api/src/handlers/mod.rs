@@ -10,5 +10,6 @@ mod review;
 pub(crate) mod secret_changes;
 pub(crate) mod snapshot;
 pub(crate) mod stream;
+mod upgrade;
 pub(crate) mod volume_backups;
 mod websocket;

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, sync::Arc, time::Instant};
 
 use jiff::Timestamp;
-use skiff_api::Status;
+use skiff_api::{Status, administration::Administration};
 use skiff_health::{Backup, Disk, ServerReport};
 
 use crate::{
@@ -16,6 +16,7 @@ pub(crate) struct Sources {
     pub store_dir: PathBuf,
     pub serving: Arc<ServingCertificate>,
     pub to_members: Arc<Tls>,
+    pub administration: Option<Arc<dyn Administration>>,
 }
 
 /// The state of this server's scheduled backups.
@@ -46,8 +47,13 @@ impl Membership {
         let sources = sources.ok_or_else(|| Status::unavailable("the server is starting"))?;
         // The request of another member runs on the thread of Raft's heartbeats, which a disk must not delay.
         let dir = sources.store_dir.clone();
-        let measured = tokio::task::spawn_blocking(move || rustix::fs::statvfs(dir)).await;
-        let disk = measured.map_err(Status::internal)?.map_err(Status::internal)?;
+        let administration = sources.administration.clone();
+        let measuring = tokio::task::spawn_blocking(move || {
+            let is_stopping = administration.map_or(Ok(false), |machine| machine.is_stopping())?;
+            std::io::Result::Ok((rustix::fs::statvfs(dir)?, is_stopping))
+        });
+        let measured = measuring.await.map_err(Status::internal)?;
+        let (disk, is_stopping) = measured.map_err(Status::internal)?;
         let now = Timestamp::now().as_second();
         let serving_end = sources.serving.expiry().map_err(Status::internal)?;
         let member_end = sources.to_members.expiry().map_err(Status::internal)?;
@@ -64,6 +70,7 @@ impl Membership {
                 total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
             },
             write_error: self.store.write_error(),
+            is_stopping,
             ca_seconds_left: self.pki.ca_expiry() - now,
             certificate_seconds_left: serving_end.min(member_end) - now,
             backup,

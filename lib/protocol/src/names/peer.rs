@@ -9,3 +9,5 @@ pub const RELAY_ENDPOINT: &str = "skiff.dev/relay-endpoint";
 /// The `Upgrade` and ALPN name of a transfer stream, which carries HTTP/1.1 requests for bulk data to an
 /// agent.
 pub const TRANSFER_PROTOCOL: &str = "skiff-transfer/1";
+/// The subject of the transfer requests with which a server passes on the operations of `skiff upgrade`.
+pub const UPGRADE_SUBJECT: &str = "upgrade";

@@ -9,7 +9,7 @@ mod nat;
 mod on_demand;
 mod pool;
 mod refusal;
-mod restart;
+pub(crate) mod restart;
 
 use std::time::{Duration, Instant};
 

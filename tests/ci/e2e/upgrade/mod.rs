@@ -5,6 +5,7 @@
 //! the upgrade itself as skipped.
 
 mod cluster_files;
+mod command;
 mod inventory;
 mod node_files;
 mod protections;

@@ -26,15 +26,15 @@ const OPTIONS: &str = "--ingress-http-port 8080 --service-cidr 10.43.0.0/16";
 const DNS: Ipv4Addr = Ipv4Addr::new(10, 43, 0, 10);
 
 /// A pod with a server, and its NodePort Service.
-pub(super) struct Site {
-    pub(super) place: Place,
-    pub(super) pod: SocketAddr,
+pub(crate) struct Site {
+    pub(crate) place: Place,
+    pub(crate) pod: SocketAddr,
     service: SocketAddr,
     node_port: u16,
 }
 
 impl Site {
-    pub(super) fn start(
+    pub(crate) fn start(
         ns: &Namespace<'_>,
         name: &str,
         host: &Host,
@@ -67,7 +67,7 @@ impl Site {
     }
 }
 
-pub(super) fn path<'a>(
+pub(crate) fn path<'a>(
     name: &'static str,
     kind: Kind,
     from: &'a Place,
