@@ -21,7 +21,8 @@ pub fn may_have_left_network(data: &Path, run: &Path) -> bool {
     data.join("agent").exists() && run.join("agent/network").exists()
 }
 
-/// Whether this is the version of a release up to 0.5.0, whose servers and agents take no part in `skiff upgrade`.
+/// Whether this is the version of a release up to 0.5.0, whose servers and agents take no part in `skiff
+/// upgrade`.
 pub fn lacks_upgrade(version: &str) -> bool {
     ["0.1.", "0.2.", "0.3.", "0.4.", "0.5."]
         .iter()

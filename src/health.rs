@@ -78,12 +78,12 @@ pub fn require_no_finding(health: &Health) -> Result<()> {
     Ok(())
 }
 
-/// The announcement that some servers are about to stop. Until it is dropped or they have restarted, the health
-/// does not count them as working.
+/// The announcement that some servers are about to stop. Until it is dropped or they have restarted, the
+/// health does not count them as working.
 ///
 /// Each command announces its stop before it asks for the health. Of two commands on different machines, at
-/// least one therefore knows of the other. The announcement is a lock on the record of the server's process, so
-/// it also ends when the command is killed.
+/// least one therefore knows of the other. The announcement is a lock on the record of the server's process,
+/// so it also ends when the command is killed.
 #[derive(Default)]
 #[must_use]
 pub struct Announcement {
@@ -116,8 +116,8 @@ impl Announcement {
     }
 }
 
-/// Announces the stop of the servers in these directories. Unless the user has said `yes`, asks for confirmation
-/// if that would lose the quorum of the others, or if that cannot be told. Starts no thread.
+/// Announces the stop of the servers in these directories. Unless the user has said `yes`, asks for
+/// confirmation if that would lose the quorum of the others, or if that cannot be told. Starts no thread.
 pub fn confirm_stop(cluster: &Paths, servers: &[&Paths], yes: bool) -> Result<Announcement> {
     let announcement = Announcement::new(servers);
     if yes {

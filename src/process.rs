@@ -293,8 +293,8 @@ pub fn running(run: &Path, role: &str) -> impl Iterator<Item = Process> {
     files.into_iter().filter_map(|file| Process::load(&file))
 }
 
-/// Opens the records of the running processes of a role. A new process replaces its file, and with it any lock
-/// on that.
+/// Opens the records of the running processes of a role. A new process replaces its file, and with it any
+/// lock on that.
 pub fn open_records(run: &Path, role: &str) -> std::io::Result<Vec<File>> {
     let files = [file(run, role), foreground_file(run, role)].into_iter();
     let running = files.filter(|file| Process::load(file).is_some());

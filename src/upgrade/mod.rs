@@ -1,8 +1,8 @@
 //! The part of a server or an agent in `skiff upgrade`. [`Daemon::answer`] is the main path, and
 //! `docs/internals/upgrade.md` describes the whole.
 //!
-//! A *daemon* is a running server or agent. Its *program* is the file at the path from which it was started. An
-//! upgrade replaces the program, and then restarts the daemon. Binaries are identified by their SHA-256.
+//! A *daemon* is a running server or agent. Its *program* is the file at the path from which it was started.
+//! An upgrade replaces the program, and then restarts the daemon. Binaries are identified by their SHA-256.
 
 mod program;
 pub mod protocol;
@@ -200,7 +200,8 @@ impl Shared {
         })
     }
 
-    /// Puts the binary in place unless it is there, and ends the process gracefully. A refusal changes nothing.
+    /// Puts the binary in place unless it is there, and ends the process gracefully. A refusal changes
+    /// nothing.
     fn restart(&self, request: &Restart) -> Result<()> {
         let mut progress = self.progress();
         let status = self.status()?;

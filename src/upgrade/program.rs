@@ -89,8 +89,8 @@ impl Digests {
     }
 }
 
-/// A binary that is arriving. It lies in a private directory beside the program, so that a rename installs it,
-/// and no other user can run it before. Dropping it removes it.
+/// A binary that is arriving. It lies in a private directory beside the program, so that a rename installs
+/// it, and no other user can run it before. Dropping it removes it.
 pub struct Upload(Temporary);
 
 impl Upload {

@@ -1,5 +1,5 @@
-//! The operations that `skiff upgrade` sends to a daemon. The two ends are of different releases, so fields may
-//! only be added, and need defaults. Every operation can be repeated, and its answer is a [`Status`].
+//! The operations that `skiff upgrade` sends to a daemon. The two ends are of different releases, so fields
+//! may only be added, and need defaults. Every operation can be repeated, and its answer is a [`Status`].
 
 use std::{fmt, str::FromStr, time::Duration};
 

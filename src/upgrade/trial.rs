@@ -17,7 +17,8 @@ use skiff_support::{AtomicFile, versioned::Format};
 use super::{Role, program};
 use crate::{output::error_chain, paths::remove_stale, process};
 
-/// A binary has failed its trial after this many starts. A single one may end for other reasons, such as a kill.
+/// A binary has failed its trial after this many starts. A single one may end for other reasons, such as a
+/// kill.
 const MAX_STARTS: u8 = 3;
 const FORMAT: Format = Format {
     version: 1,
@@ -68,8 +69,8 @@ pub(super) fn end(program: &Path, role: Role) {
     }
 }
 
-/// Counts this start of a daemon, and continues as the previous binary if this one has failed its trial. Call it
-/// before anything else can fail.
+/// Counts this start of a daemon, and continues as the previous binary if this one has failed its trial. Call
+/// it before anything else can fail.
 pub fn count_start(role: Role) {
     let program = process::own_program();
     let error = match count(&program, role) {

@@ -8,8 +8,9 @@ use crate::status::Status;
 
 /// The prefix of the paths that only a cluster administrator may use, whatever other roles allow.
 pub const ADMIN_PATH: &str = "/skiff/v1/admin";
-/// The prefix of the operations of an upgrade, which `servers/ID/OPERATION` or `nodes/NAME/OPERATION` follows.
-/// It lies below [`ADMIN_PATH`]. The answer is 409 if the process refuses, and 404 if its release is too old.
+/// The prefix of the operations of an upgrade, which `servers/ID/OPERATION` or `nodes/NAME/OPERATION`
+/// follows. It lies below [`ADMIN_PATH`]. The answer is 409 if the process refuses, and 404 if its release is
+/// too old.
 pub const UPGRADE_PATH: &str = "/skiff/v1/admin/upgrade";
 /// The path of the answering server's own status. It has no secret, and any role can grant it.
 pub const SERVER_PATH: &str = "/skiff/v1/server";

@@ -246,7 +246,7 @@ impl Findings {
             Reason::MixedVersions,
             Subject::Cluster,
             format!("The cluster runs several releases: {}.", parts.join("; ")),
-            "Finish the upgrade: first the servers, one at a time, and then the nodes.",
+            "Finish the upgrade with `skiff upgrade FILE`, where the file is the new release.",
         );
     }
 

@@ -1,7 +1,7 @@
 //! `skiff upgrade`: brings every server and agent to a new binary, one at a time. [`run`] is the main path.
 //!
-//! The command keeps no state. Each run plans from what the daemons say that they run, so it continues where any
-//! earlier one has stopped.
+//! The command keeps no state. Each run plans from what the daemons say that they run, so it continues where
+//! any earlier one has stopped.
 
 mod package;
 mod plan;
@@ -152,8 +152,8 @@ async fn await_programs(remote: &Remote, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-/// Saves the objects and keys under a new name, so that a second run keeps the backup of the first. An upgrade
-/// changes no volume.
+/// Saves the objects and keys under a new name, so that a second run keeps the backup of the first. An
+/// upgrade changes no volume.
 fn back_up(choice: &Choice, args: &UpgradeArgs, encryptor: Option<age::Encryptor>) -> Result<()> {
     let default = || Some(paths::xdg_dir("XDG_STATE_HOME", ".local/state")?.join("skiff"));
     let dir = args.backup_dir.clone().or_else(default);

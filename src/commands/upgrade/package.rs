@@ -69,8 +69,8 @@ fn head_of<const N: usize>(file: &File) -> io::Result<[u8; N]> {
     Ok(head)
 }
 
-/// Returns the end of the section headers, which are the last part of a binary. An interrupted download may run
-/// well enough to pass a machine's check. Source: elf(5), `e_shoff`, `e_shentsize` and `e_shnum`.
+/// Returns the end of the section headers, which are the last part of a binary. An interrupted download may
+/// run well enough to pass a machine's check. Source: elf(5), `e_shoff`, `e_shentsize` and `e_shnum`.
 fn elf_end(file: &File) -> Result<u64> {
     let head: [u8; 64] = head_of(file)?;
     let offset = u64::from_le_bytes(head[40..48].try_into()?);

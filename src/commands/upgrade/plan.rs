@@ -75,7 +75,8 @@ pub struct Step {
 #[derive(Debug, Default, PartialEq)]
 pub struct Plan {
     pub steps: Vec<Step>,
-    /// The daemons that remain after the steps, in order, each with the sentence that tells the user what to do.
+    /// The daemons that remain after the steps, in order, each with the sentence that tells the user what to
+    /// do.
     pub remaining: Vec<(Target, String)>,
 }
 
@@ -194,8 +195,8 @@ fn by_hand(target: &Target, reason: &str) -> String {
     format!("{reason} Install the new release there, {restart}.")
 }
 
-/// Returns the reason why no daemon may restart now, which is that a server does not work. Other findings do not
-/// count: a restart makes them no worse, and a tenant can cause some.
+/// Returns the reason why no daemon may restart now, which is that a server does not work. Other findings do
+/// not count: a restart makes them no worse, and a tenant can cause some.
 pub fn objection(health: &Health) -> Option<String> {
     let members = health.quorum.iter().flat_map(|quorum| &quorum.members);
     let out = members.clone().find(|member| !member.is_working);

@@ -1,5 +1,5 @@
-//! Sends the operations of an upgrade to the daemons, and waits for their effects. Servers restart meanwhile, so
-//! each request is repeated until its deadline.
+//! Sends the operations of an upgrade to the daemons, and waits for their effects. Servers restart meanwhile,
+//! so each request is repeated until its deadline.
 
 use std::{os::unix::fs::FileExt as _, time::Duration};
 
@@ -115,8 +115,8 @@ impl Remote {
         }
     }
 
-    /// Keeps the packages' scripts from restarting a daemon, until it runs the new binary. The first request is
-    /// answered when this returns, and a task repeats it.
+    /// Keeps the packages' scripts from restarting a daemon, until it runs the new binary. The first request
+    /// is answered when this returns, and a task repeats it.
     pub async fn hold(&self, step: &Step) -> Result<()> {
         let held = self.ask(&step.target, Operation::Hold, &[], self.timeout).await;
         held.with_context(|| step.target.to_string())?;
