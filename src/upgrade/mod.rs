@@ -24,6 +24,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use serde_json::Value;
 use skiff_health::StopImpact;
+use skiff_support::{atomic_file::directory_of, temporary};
 
 pub use self::program::{CHECK_COMMAND, digest_of};
 use self::{
@@ -102,6 +103,10 @@ impl Daemon {
     /// Records that the process serves, which ends the trial of a new binary.
     pub fn set_ready(&self) {
         trial::end(&self.0.program, self.0.role);
+        if self.0.is_allowed {
+            // The previous process may have been killed while a binary was arriving.
+            temporary::sweep(directory_of(&self.0.program));
+        }
         self.0.is_ready.store(true, Relaxed);
     }
 

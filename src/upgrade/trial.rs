@@ -7,15 +7,21 @@
 use std::{
     fs::{self, File},
     io,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context as _, Result};
+use nix::unistd::geteuid;
 use serde::{Deserialize, Serialize};
 use skiff_support::{AtomicFile, versioned::Format};
 
 use super::{Role, program};
-use crate::{output::error_chain, paths::remove_stale, process};
+use crate::{
+    output::error_chain,
+    paths::{if_present, remove_stale},
+    process,
+};
 
 /// A binary has failed its trial after this many starts. A single one may end for other reasons, such as a
 /// kill.
@@ -48,7 +54,10 @@ fn inode_of(file: &Path) -> Result<u64> {
 }
 
 fn save(path: &Path, record: &Record) -> Result<()> {
-    let written = AtomicFile::new(path).write(FORMAT.encode(record));
+    let written = AtomicFile::new(path)
+        .private()
+        .shared()
+        .write(FORMAT.encode(record));
     written.with_context(|| format!("write {path:?}"))
 }
 
@@ -56,7 +65,7 @@ fn save(path: &Path, record: &Record) -> Result<()> {
 pub(super) fn begin(program: &Path, role: Role, running: &Path, new: &Path) -> Result<()> {
     let [record, previous] = files(program, role);
     let copy = |file: &mut File| io::copy(&mut File::open(running)?, file).map(drop);
-    let copied = AtomicFile::new(&previous).private().write_with(copy);
+    let copied = AtomicFile::new(&previous).private().shared().write_with(copy);
     copied.with_context(|| format!("write {previous:?}"))?;
     let inode = inode_of(new)?;
     save(&record, &Record { inode, starts: 0 })
@@ -90,9 +99,19 @@ pub fn count_start(role: Role) {
     );
 }
 
+/// Whether this is a regular file of this user. The program may lie in a directory such as `/tmp`, where
+/// another user could leave a binary to go back to.
+fn is_own(path: &Path) -> Result<bool> {
+    let found = if_present(path.symlink_metadata()).with_context(|| format!("inspect {path:?}"))?;
+    Ok(found.is_some_and(|found| found.is_file() && found.uid() == geteuid().as_raw()))
+}
+
 /// Counts a start, and returns whether the previous binary is the program again.
 fn count(program: &Path, role: Role) -> Result<bool> {
     let [path, previous] = files(program, role);
+    if !is_own(&path)? || !is_own(&previous)? {
+        return Ok(false);
+    }
     let Some(mut record) = FORMAT.read::<Record>(&path)? else {
         return Ok(false);
     };
@@ -147,6 +166,19 @@ mod tests {
         end(&program, Role::Server);
         assert_eq!([(); 5].map(|()| start(&program, Role::Server)), ["new"; 5]);
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn the_files_of_another_user_are_no_trial() {
+        if !geteuid().is_root() {
+            skiff_test_skip::unavailable("only root can give a file away");
+            return;
+        }
+        for index in 0..2 {
+            let (_dir, program) = upgraded();
+            std::os::unix::fs::chown(&files(&program, Role::Server)[index], Some(1), None).unwrap();
+            assert_eq!([(); 5].map(|()| start(&program, Role::Server)), ["new"; 5]);
+        }
     }
 
     #[test]

@@ -175,7 +175,7 @@ fn three_machines_are_upgraded_under_load_and_through_kills(user: User) -> Resul
         kubeconfig.display(),
         builds.new.display()
     );
-    let start = || Background::start(&mut laptop.skiff_command(&upgrade)?);
+    let start = || Background::start(&mut laptop.skiff_command(upgrade.as_str())?);
 
     a_binary_needs_both_permissions(first, closed)?;
     let plan = laptop.skiff(format!("{upgrade} --dry-run")).succeeds()?;
@@ -229,12 +229,12 @@ fn three_machines_are_upgraded_under_load_and_through_kills(user: User) -> Resul
         first.install(&builds.new)?;
         kill_at("(member 1) runs")?;
         kill_at(&format!("node {} runs", first.name()))?;
-        has(&laptop.skiff(&upgrade).succeeds()?, &[DONE])
+        has(&laptop.skiff(upgrade.as_str()).succeeds()?, &[DONE])
     })?;
     writers.finish(&[0, 1, 2])?;
     same(pods()?, pods_before)?;
 
-    let again = laptop.skiff(&upgrade).succeeds()?;
+    let again = laptop.skiff(upgrade.as_str()).succeeds()?;
     ensure!(again.contains(DONE) && !again.contains("Plan"), "{again}");
     for host in &machines {
         has_program(host, &builds.new)?;
