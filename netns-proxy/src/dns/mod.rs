@@ -199,6 +199,22 @@ impl Dns {
         *self.server.nodes.write() = table;
     }
 
+    /// Replaces the names of the nodes with names that may change at any moment, so no client may cache them.
+    pub fn set_volatile_names(&self, names: &BTreeMap<String, IpAddr>) {
+        let mut table = hosts::Hosts::new(0);
+        for (name, address) in names {
+            if let Some(name) = hosts::absolute(name) {
+                table.insert(name, *address);
+            }
+        }
+        *self.server.nodes.write() = table;
+    }
+
+    /// Stops caching the answers of the servers in `resolv.conf`. Those of stub domains are still cached.
+    pub fn stop_caching(&self) {
+        self.server.upstream.stop_caching();
+    }
+
     /// Replaces all services.
     pub fn replace(&self, services: BTreeMap<String, ServiceRecord>) {
         self.zone.write().replace(services);

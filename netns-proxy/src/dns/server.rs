@@ -57,7 +57,7 @@ pub(crate) struct Server {
     pub(super) nodes: RwLock<Hosts>,
     pub(super) address_fetcher: RwLock<Option<AddressFetcher>>,
     deferred: Arc<SlotLimiter>,
-    upstream: Upstream,
+    pub(super) upstream: Upstream,
 }
 
 /// Distinguishes the two lookups of a question, which waits for endpoints only once.

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::{Duration, SystemTime},
 };
@@ -122,6 +122,8 @@ pub(crate) struct Upstream {
     /// The server that answered last is asked first.
     first: AtomicUsize,
     cache: Mutex<Cache<Key, CacheEntry>>,
+    /// Whether the cache also serves the answers of the servers in `resolv_conf`.
+    caches_all: AtomicBool,
     /// The queries that wait for stub domains. Each holds a slot.
     pending: Mutex<HashMap<Key, PendingQuery>>,
     slots: Arc<SlotLimiter>,
@@ -142,11 +144,16 @@ impl Upstream {
             servers: Mutex::default(),
             first: AtomicUsize::new(0),
             cache: Mutex::new(Cache::new(CACHE_ENTRIES, MAX_CACHE_TTL)),
+            caches_all: AtomicBool::new(true),
             pending: Mutex::default(),
             slots: SlotLimiter::budgeted(MAX_QUERIES, MAX_QUERIES_PER_CLIENT, Pool::Dns, 1),
             stub_slots: SlotLimiter::new(MAX_QUERIES / 2, MAX_QUERIES_PER_CLIENT / 2),
             timed_out: Mutex::default(),
         }
+    }
+
+    pub fn stop_caching(&self) {
+        self.caches_all.store(false, Ordering::Relaxed);
     }
 
     /// Resolves `query` from the cache or a server. Returns `None` if no server gave a usable answer in time,
@@ -164,7 +171,8 @@ impl Upstream {
             kind: query.query_type(),
             dnssec,
         };
-        if let Some(message) = self.cached(&key, Instant::now()) {
+        let uses_cache = stub.is_some() || self.caches_all.load(Ordering::Relaxed);
+        if uses_cache && let Some(message) = self.cached(&key, Instant::now()) {
             return Some(message);
         }
         let _slot = self.slots.take(client)?;
@@ -179,7 +187,9 @@ impl Upstream {
         )
         .await
         .ok()??;
-        self.keep(client, key, &message, keep_for(&message));
+        if uses_cache {
+            self.keep(client, key, &message, keep_for(&message));
+        }
         Some(message)
     }
 
@@ -540,6 +550,24 @@ mod tests {
         ));
         answer.queries = question.queries;
         socket.send_to(&answer.to_vec().unwrap(), client).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn without_the_cache_every_query_reaches_the_server() {
+        let (server, target) = name_server().await;
+        let upstream = upstream();
+        // The servers of a file that has disappeared stay in use.
+        *upstream.servers.lock() = Servers {
+            version: Some((0, SystemTime::UNIX_EPOCH)),
+            addresses: [target].into(),
+        };
+        let query = query("registry.");
+        let resolve = || upstream.resolve(CLIENT, &query, false, None);
+        tokio::join!(resolve(), answer_once(&server));
+        assert!(resolve().await.is_some(), "the answer is cached");
+        upstream.stop_caching();
+        let (found, asked) = tokio::join!(resolve(), timeout(TOTAL_TIMEOUT, answer_once(&server)));
+        assert!(found.is_some() && asked.is_ok());
     }
 
     #[tokio::test]

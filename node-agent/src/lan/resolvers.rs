@@ -65,7 +65,9 @@ impl Resolvers {
 
     pub fn set_records(&mut self, records: &Records) {
         self.records.clone_from(records);
-        self.servers.values().for_each(|dns| set_records(dns, records));
+        self.servers
+            .values()
+            .for_each(|dns| dns.set_volatile_names(records));
     }
 
     /// Listens at those of the `wanted` addresses that are on loopback, and at no others.
@@ -109,7 +111,7 @@ impl Resolvers {
                 // The first address is not one of the file's, because a DNS server never forwards to its own
                 // first address.
                 let dns = start(&self.node, (spare, 53).into(), &self.machine, file).await?;
-                set_records(&dns, &self.records);
+                dns.set_volatile_names(&self.records);
                 place.insert(dns)
             }
         };
@@ -139,7 +141,9 @@ impl RouterResolvers {
 
     pub fn set_records(&mut self, records: &Records) {
         self.records.clone_from(records);
-        self.servers.values().for_each(|dns| set_records(dns, records));
+        self.servers
+            .values()
+            .for_each(|dns| dns.set_volatile_names(records));
     }
 
     /// Starts the servers that the `wanted` addresses need, and returns the server of each.
@@ -149,7 +153,7 @@ impl RouterResolvers {
             if !self.servers.contains_key(file) {
                 let listen = (skiff_pod_network::GATEWAY, 53 + self.servers.len() as u16).into();
                 let dns = start(&self.router, listen, &self.machine, file).await?;
-                set_records(&dns, &self.records);
+                dns.set_volatile_names(&self.records);
                 self.servers.insert(file.clone(), dns);
             }
             stand_ins.insert(*address, self.servers[file].address());
@@ -174,11 +178,4 @@ async fn start(
         resolv_conf: file.to_owned(),
     };
     Ok(Dns::start(config).await?)
-}
-
-fn set_records(dns: &Dns, records: &Records) {
-    let hosts = records
-        .iter()
-        .map(|(name, address)| (name.as_str(), std::slice::from_ref(address)));
-    dns.set_nodes(&[], hosts);
 }

@@ -151,6 +151,11 @@ async fn try_bring_up(
     })
     .await
     .with_context(|| format!("cluster DNS on {listen}"))?;
+    if context.config.aliases.is_some() {
+        // The name servers of a kind node are the switch's, which have a cache. A second one would hide a
+        // container whose name was unknown or another host's a moment ago.
+        dns.stop_caching();
+    }
     let dns = Arc::new(dns);
     custom_dns::start(context, &network, Arc::clone(&dns));
     context.network.send_replace(Some(Arc::clone(&network)));
