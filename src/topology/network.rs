@@ -2,6 +2,9 @@
 //!
 //! Its addresses are on the machine's loopback, because an ordinary user cannot add routes. Each cluster has
 //! a /24 of it. The first /24 has the gateway, which is the machine, and the containers.
+//!
+//! The names of containers have the TTL 0, but many clients remember an address anyway. So an address that a
+//! container has released goes only to a successor with its names, until no unused address is left.
 
 use std::{collections::BTreeMap, fs, net::Ipv4Addr, os::unix::net::UnixStream, path::Path};
 
@@ -34,9 +37,85 @@ const FORMAT: Format = Format {
 /// Containers by their addresses in the network.
 pub type Containers = BTreeMap<Ipv4Addr, Container>;
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Stored {
     containers: Containers,
+    /// The addresses that containers have released, the earliest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    released: Vec<Released>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Released {
+    address: Ipv4Addr,
+    /// The container's name and aliases, without its ID.
+    names: Vec<String>,
+}
+
+impl Stored {
+    fn address_of(&self, name: &str) -> Option<Ipv4Addr> {
+        let mut all = self.containers.iter();
+        all.find(|(_, container)| container.names.first().is_some_and(|own| own == name))
+            .map(|(address, _)| *address)
+    }
+
+    /// Adds a container in place of any with its name, and returns its address.
+    fn connect(&mut self, container: Container) -> Result<Ipv4Addr> {
+        let name = container.names.first().context("the container has no name")?;
+        if let Some(address) = self.address_of(name) {
+            if self.containers[&address].names.get(1) == container.names.get(1) {
+                self.containers.insert(address, container);
+                return Ok(address);
+            }
+            self.release(address);
+        }
+        let address = self
+            .choose_address(&container.names)
+            .context("the network kind has no free address: disconnect a container")?;
+        self.released.retain(|released| released.address != address);
+        self.containers.insert(address, container);
+        Ok(address)
+    }
+
+    fn choose_address(&self, names: &[String]) -> Option<Ipv4Addr> {
+        let is_succeeded = |released: &&Released| released.names.iter().all(|name| names.contains(name));
+        if let Some(released) = self.released.iter().rfind(is_succeeded) {
+            return Some(released.address);
+        }
+        let is_unused = |address: &Ipv4Addr| {
+            !self.containers.contains_key(address)
+                && self.released.iter().all(|released| released.address != *address)
+        };
+        let [first, last] = assigned(SUBNET.network());
+        let unused = Ipv4AddrRange::new(first, last).find(is_unused);
+        unused.or(self.released.first().map(|released| released.address))
+    }
+
+    fn release(&mut self, address: Ipv4Addr) {
+        let Some(Container { mut names, .. }) = self.containers.remove(&address) else {
+            return;
+        };
+        // The second name is the ID, which some engines also list among the aliases.
+        if let Some(id) = names.get(1).cloned() {
+            let aliases = names.split_off(1);
+            names.extend(aliases.into_iter().filter(|alias| *alias != id));
+        }
+        self.released.push(Released { address, names });
+    }
+
+    /// Replaces or removes a record, if it still is as `known`.
+    fn update(&mut self, known: &Container, current: Option<Container>) {
+        let mut all = self.containers.iter();
+        let Some((&address, _)) = all.find(|(_, container)| *container == known) else {
+            return;
+        };
+        match current {
+            Some(current) => {
+                self.containers.insert(address, current);
+            }
+            None => self.release(address),
+        }
+    }
 }
 
 /// Returns the part of the network that belongs to the named cluster with this number. It is never the first
@@ -101,7 +180,10 @@ pub fn directory(cluster: &Paths) -> Result<Directory> {
             .push(format!("the network kind lacks names: {error:#}"))
     };
     match read(base) {
-        Ok(containers) => directory.containers = containers,
+        Ok(stored) => {
+            directory.containers = stored.containers;
+            directory.released = stored.released.iter().map(|released| released.address).collect();
+        }
         Err(error) => report(error),
     }
     for name in named::names(base) {
@@ -138,52 +220,63 @@ pub fn announce(cluster: &Paths) -> Result<()> {
 
 /// Returns the connected containers. `base` has the directories of the unnamed cluster.
 pub fn containers(base: &Paths) -> Result<Containers> {
-    read(&base.data)
+    Ok(read(&base.data)?.containers)
 }
 
-fn read(base: &Path) -> Result<Containers> {
-    let stored: Option<Stored> = FORMAT.read(&named::data_dir(base, FILE))?;
-    Ok(stored.unwrap_or_default().containers)
+fn read(base: &Path) -> Result<Stored> {
+    Ok(FORMAT.read(&named::data_dir(base, FILE))?.unwrap_or_default())
 }
 
-/// Connects a container, and returns its address in the network. It replaces one of the same name, and keeps
-/// that one's address. The running clusters know it when this returns.
+/// Connects a container in place of any with its name, and returns its address in the network. The running
+/// clusters know it when this returns.
 pub fn connect(base: &Paths, container: Container) -> Result<Ipv4Addr> {
-    change(base, |containers| {
-        let name = container.names.first().context("the container has no name")?;
-        let [first, last] = assigned(SUBNET.network());
-        let mut free = Ipv4AddrRange::new(first, last);
-        let address = address_of(containers, name)
-            .or_else(|| free.find(|address| !containers.contains_key(address)))
-            .context("the network kind has no free address: disconnect a container")?;
-        containers.insert(address, container);
-        Ok(address)
+    change(base, |stored| stored.connect(container))
+}
+
+/// Disconnects the container with this name, if it is connected.
+pub fn disconnect(base: &Paths, name: &str) -> Result<()> {
+    change(base, |stored| {
+        if let Some(address) = stored.address_of(name) {
+            stored.release(address);
+        }
+        Ok(())
     })
 }
 
-/// Disconnects the container with this name, and returns whether it was connected.
-pub fn disconnect(base: &Paths, name: &str) -> Result<bool> {
-    change(base, |containers| {
-        let address = address_of(containers, name);
-        Ok(address.and_then(|address| containers.remove(&address)).is_some())
+/// Replaces the record `known`, or with `None` disconnects its container. It does nothing if another command
+/// has changed the record meanwhile, because the name may then be a new container's.
+pub fn update(base: &Paths, known: &Container, current: Option<Container>) -> Result<()> {
+    change(base, |stored| {
+        stored.update(known, current);
+        Ok(())
     })
 }
 
-fn address_of(containers: &Containers, name: &str) -> Option<Ipv4Addr> {
-    let mut all = containers.iter();
-    all.find(|(_, container)| container.names.first().is_some_and(|own| own == name))
-        .map(|(address, _)| *address)
+/// Forgets the released addresses if no cluster is left whose pods could remember them.
+pub fn tidy(base: &Paths) -> Result<()> {
+    if !has_clusters(&base.data) && !read(&base.data)?.released.is_empty() {
+        change(base, |_| Ok(()))?;
+        named::remove_if_empty(&base.data);
+    }
+    Ok(())
 }
 
-fn change<T>(base: &Paths, edit: impl FnOnce(&mut Containers) -> Result<T>) -> Result<T> {
+fn has_clusters(base: &Path) -> bool {
+    !named::names(base).is_empty()
+}
+
+fn change<T>(base: &Paths, edit: impl FnOnce(&mut Stored) -> Result<T>) -> Result<T> {
     let file = named::data_dir(&base.data, FILE);
     let lock = ClusterLock::take(file.parent().unwrap_or(&base.data), Mode::Exclusive)?;
     let before = read(&base.data)?;
-    let mut containers = before.clone();
-    let outcome = edit(&mut containers)?;
-    if !containers.is_empty() {
-        skiff_control::pki::write_private(&file, &FORMAT.encode(&Stored { containers }))?;
-    } else if !before.is_empty() {
+    let mut stored = before.clone();
+    let outcome = edit(&mut stored)?;
+    if !has_clusters(&base.data) {
+        stored.released.clear();
+    }
+    if stored != Stored::default() {
+        skiff_control::pki::write_private(&file, &FORMAT.encode(&stored))?;
+    } else if before != stored {
         fs::remove_file(&file).with_context(|| format!("remove {file:?}"))?;
     }
     drop(lock);
@@ -211,4 +304,67 @@ fn running(base: &Path) -> Result<Vec<Paths>> {
     }
     clusters.retain(|cluster| process::is_running(&cluster.run, process::SWITCH));
     Ok(clusters)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `names` are the container's name, its ID and its aliases.
+    fn container(names: &str) -> Container {
+        Container {
+            engine: "docker".into(),
+            names: names.split(' ').map(String::from).collect(),
+            address: None,
+            ports: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the last byte of the container's address.
+    fn connect(stored: &mut Stored, names: &str) -> u8 {
+        stored.connect(container(names)).unwrap().octets()[3]
+    }
+
+    #[test]
+    fn a_released_address_goes_only_to_a_container_with_all_its_names() {
+        let mut stored = Stored::default();
+        assert_eq!(connect(&mut stored, "a id1 db id1"), 2);
+        stored.update(&container("a id1 db id1"), None);
+        assert_eq!(connect(&mut stored, "b id2 db"), 3);
+        assert_eq!(connect(&mut stored, "a id3"), 4);
+        assert_eq!(connect(&mut stored, "a id3 cache"), 4);
+        assert_eq!(connect(&mut stored, "a id4 db"), 2);
+        assert_eq!(stored.containers.len(), 2);
+    }
+
+    #[test]
+    fn a_full_network_gives_out_the_address_that_was_released_first() {
+        let mut stored = Stored::default();
+        for last in ASSIGNED[0]..=ASSIGNED[1] {
+            assert_eq!(connect(&mut stored, &format!("c{last} id")), last);
+        }
+        stored.connect(container("late id")).unwrap_err();
+        for names in ["c50 id", "c7 id"] {
+            stored.update(&container(names), None);
+        }
+        assert_eq!(connect(&mut stored, "late id"), 50);
+        assert_eq!(connect(&mut stored, "later id"), 7);
+    }
+
+    #[test]
+    fn a_slow_command_leaves_the_record_of_a_new_container_alone() {
+        let mut stored = Stored::default();
+        connect(&mut stored, "a new");
+        let before = stored.clone();
+        stored.update(&container("a old"), Some(container("a old")));
+        stored.update(&container("a old"), None);
+        assert_eq!(stored, before);
+    }
+
+    #[test]
+    fn a_file_without_released_addresses_is_read() {
+        let text = r#"{"version": 1, "containers": {"127.243.0.2": {"names": ["a", "id"], "ports": {}}}}"#;
+        let stored: Stored = serde_json::from_str(text).unwrap();
+        assert_eq!(stored.address_of("a"), Some([127, 243, 0, 2].into()));
+    }
 }

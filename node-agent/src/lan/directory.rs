@@ -1,7 +1,7 @@
 //! The members of the network that joins a user's kind clusters, as one switch knows them. No I/O.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, SocketAddr},
 };
 
@@ -29,6 +29,13 @@ pub struct Container {
     pub ports: BTreeMap<u16, SocketAddr>,
 }
 
+impl Container {
+    /// Whether anything leads to the container. One that has stopped has neither an address nor ports.
+    fn is_reachable(&self) -> bool {
+        self.address.is_some() || !self.ports.is_empty()
+    }
+}
+
 /// A node of the switch's own cluster, whether or not it runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnNode {
@@ -47,6 +54,8 @@ pub struct Directory {
     pub others: BTreeMap<String, Ipv4Addr>,
     /// The connected containers by their addresses in the network.
     pub containers: BTreeMap<Ipv4Addr, Container>,
+    /// The addresses that containers have had, and that clients may still remember.
+    pub released: BTreeSet<Ipv4Addr>,
     /// The reasons why members are missing, as texts for the user.
     pub faults: Vec<String>,
 }
@@ -70,7 +79,10 @@ impl Directory {
             records.insert(name.to_owned(), address.into());
             records.insert(format!("{name}.{DOMAIN}"), address.into());
         };
-        for (address, container) in &self.containers {
+        // A container that has stopped keeps its aliases, which its successor may have too. The last wins.
+        let mut containers = Vec::from_iter(&self.containers);
+        containers.sort_by_key(|(_, container)| container.is_reachable());
+        for (address, container) in containers {
             for name in &container.names {
                 add(name, aliases::routed(*address));
             }
@@ -92,5 +104,35 @@ impl Directory {
             || self.containers.contains_key(&published)
             || self.others.values().any(|other| *other == published)
             || own.any(|own| own == published)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shared_alias_leads_to_the_container_that_runs() {
+        let aliases = Aliases {
+            published: "127.243.1.0/24".parse().unwrap(),
+            real: "10.243.0.0/24".parse().unwrap(),
+        };
+        for running in [2, 3] {
+            let container = |last: u8| Container {
+                engine: "docker".into(),
+                names: vec![format!("db-{last}"), "db".into()],
+                address: (last == running).then_some([192, 0, 2, 2].into()),
+                ports: BTreeMap::new(),
+            };
+            let containers = [2, 3].map(|last| ([127, 243, 0, last].into(), container(last)));
+            let directory = Directory {
+                containers: containers.into(),
+                ..Directory::default()
+            };
+            assert_eq!(
+                directory.records(aliases)["db"],
+                IpAddr::from([240, 243, 0, running])
+            );
+        }
     }
 }

@@ -36,6 +36,9 @@ impl Forwarder for Routes {
             of_container(container, number).map(Target::Machine)
         } else if self.is_balancer(address) {
             self.of_balancer(address, number, from).map(Target::Inside)
+        } else if self.directory.borrow().released.contains(&address) {
+            // On the machine, a port that another container publishes on all addresses would answer.
+            None
         } else if SUBNET.contains(&address) {
             Some(Target::Subnet((address, to.port()).into()))
         } else {
@@ -98,6 +101,7 @@ mod tests {
         };
         let directory = Directory {
             containers: [([127, 243, 0, 2].into(), registry)].into(),
+            released: [[127, 243, 0, 3].into()].into(),
             ..Directory::default()
         };
         let first_node = IpAddr::from([127, 243, 1, 101]);
@@ -123,6 +127,7 @@ mod tests {
                 Some(Some(Target::Machine(at("127.0.0.1:5001")))),
             ),
             ("240.243.0.2:5001", None),
+            ("240.243.0.3:5000", None),
             (
                 "240.243.1.2:80",
                 Some(Some(Target::Inside(at("10.243.0.101:30080")))),

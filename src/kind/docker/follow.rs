@@ -1,7 +1,8 @@
 //! Keeps the records of real containers in step with their engine.
 //!
 //! The engine gives the address and the ports of a container that has ended to the next one that starts, and
-//! an outdated record would lead to that one. So every command that starts a container updates all records.
+//! an outdated record would lead to that one. So every command that starts a container first updates all
+//! records.
 
 use std::{
     ffi::OsString,
@@ -42,6 +43,7 @@ pub fn start_containers(link: &Link<'_>, networks: &[String]) -> Result<i32> {
         }
         return link.pass_on();
     }
+    refresh_before_start(link);
     if args::may_detach(link.words) {
         return run_and_adopt(link);
     }
@@ -56,6 +58,12 @@ pub fn start_containers(link: &Link<'_>, networks: &[String]) -> Result<i32> {
         .spawn()
         .context("start the process that records the container")?;
     link.pass_on()
+}
+
+/// Takes the addresses and ports out of the records of the containers that have ended unnoticed.
+pub fn refresh_before_start(link: &Link<'_>) {
+    // If the engine does not run, the real program says so.
+    let _ = network::refresh_all(link.real, &link.base);
 }
 
 /// Runs the command with the real program, and then records what it has changed.

@@ -131,7 +131,7 @@ pub fn adopt(real: &RealEngine, base: &Paths) -> Result<()> {
         let key = key(real, name);
         let mut present = BTreeSet::new();
         for id in network::running_in(real, name)? {
-            let Some(mut container) = network::read_member(real, name, &id)? else {
+            let Some(mut container) = network::read_member(real, name, &real.inspect(None, &id)?)? else {
                 continue;
             };
             let own = container.names[0].clone();

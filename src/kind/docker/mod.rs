@@ -108,7 +108,7 @@ pub fn with_real_network(base: &Paths, create: impl FnOnce() -> Result<()>) -> R
 
 /// Makes the nodes forget the containers that only the nodes of a deleted cluster had in their networks.
 pub fn leave_networks(base: &Paths) {
-    if let Err(error) = joined::release(base) {
+    if let Err(error) = joined::release(base).and_then(|()| topology::network::tidy(base)) {
         super::warn(&format!(
             "containers of other networks keep their names: {}",
             error_chain(&error)
@@ -233,6 +233,9 @@ impl<'a> Link<'a> {
         }
         let is_other = |word: &&OsString| !own.iter().any(|name| **word == ***name);
         let words = Vec::from_iter(self.words.iter().filter(is_other));
+        if args::may_start_containers(self.words) {
+            follow::refresh_before_start(self);
+        }
         let real_code = self.real.run(&words)?;
         follow::adopt_after(self, real_code);
         Ok(real_code.max(code))

@@ -30,6 +30,9 @@ pub const NAME: &str = "kind";
 /// The IPv6 range that kind gives its network. A real kind needs it there later.
 const REAL_IPV6_SUBNET: &str = "fc00:f853:ccd:e793::/64";
 
+/// The full IDs of containers, by their names.
+type Ids = BTreeMap<String, String>;
+
 pub fn id() -> String {
     hex::encode(Sha256::digest("skiff's network kind"))
 }
@@ -71,7 +74,9 @@ pub fn describe(link: &Link<'_>) -> Result<Option<Value>> {
         }
     }
     // An engine that does not run has no containers to add.
-    let _ = adopt(real, &link.base);
+    let mut ids = refresh_all(real, &link.base).unwrap_or_default();
+    ids.extend(record_new_members(real, &link.base).unwrap_or_default());
+    let _ = joined::adopt(real, &link.base);
     let member = |name: &str, address: Ipv4Addr| {
         let address = format!("{address}/{}", SUBNET.prefix_len());
         json!({"Name": name, "IPv4Address": address, "IPv6Address": ""})
@@ -83,9 +88,9 @@ pub fn describe(link: &Link<'_>) -> Result<Option<Value>> {
     for (address, known) in stored::containers(&link.base)? {
         if let Some(name) = known.names.first()
             && find(&link.base, name)?.is_some()
-            && let Some(object) = refresh(real, &link.base, &known)?
+            && let Some(id) = ids.remove(name)
         {
-            members.insert(text(&object["Id"]).to_owned(), member(name, address));
+            members.insert(id, member(name, address));
         }
     }
     let mut network = json!({
@@ -145,35 +150,37 @@ fn refresh(real: &RealEngine, base: &Paths, known: &Container) -> Result<Option<
     let current = read_container(real, &object, aliases)?;
     if current.names != known.names {
         // This is a new container with the name of a removed one.
-        stored::disconnect(base, name)?;
+        stored::update(base, known, None)?;
         return Ok(None);
     }
     if current != *known {
-        stored::connect(base, current)?;
+        stored::update(base, known, Some(current))?;
     }
     Ok(Some(object))
 }
 
 /// Brings all records of an engine up to date, and forgets the containers that it has removed or renamed.
-fn refresh_all(real: &RealEngine, base: &Paths) -> Result<()> {
+/// Returns the others.
+pub fn refresh_all(real: &RealEngine, base: &Paths) -> Result<Ids> {
     // The records are read first, so that one which another command adds meanwhile is not taken for removed.
     let mut records = stored::containers(base)?;
     records.retain(|_, known| known.engine == real.identity());
+    let mut ids = Ids::new();
     if records.is_empty() {
-        return Ok(());
+        return Ok(ids);
     }
     let existing = real.ask(&["ps", "-a", "--format", "{{.Names}}"])?;
     for known in records.values() {
         let Some(name) = known.names.first() else {
             continue;
         };
-        if existing.split([',', '\n']).any(|listed| listed == name) {
-            refresh(real, base, known)?;
-        } else {
-            stored::disconnect(base, name)?;
+        if !existing.split([',', '\n']).any(|listed| listed == name) {
+            stored::update(base, known, None)?;
+        } else if let Some(object) = refresh(real, base, known)? {
+            ids.insert(name.clone(), text(&object["Id"]).to_owned());
         }
     }
-    Ok(())
+    Ok(ids)
 }
 
 /// Finds a connected container by its name or its ID. A [guest](joined) is not connected.
@@ -258,30 +265,39 @@ pub fn running_in(real: &RealEngine, network: &str) -> Result<Vec<String>> {
     Ok(ids.split_whitespace().map(str::to_owned).collect())
 }
 
-/// Returns the record for a container, with its aliases in a network of the engine. `None` for the node of a
-/// real kind, which must not take the name of one of skiff's.
-pub fn read_member(real: &RealEngine, network: &str, id: &str) -> Result<Option<Container>> {
-    let object = real.inspect(None, id)?;
+/// Returns the record for the output of `docker inspect`, with the aliases in a network of the engine. `None`
+/// for the node of a real kind, which must not take the name of one of skiff's.
+pub fn read_member(real: &RealEngine, network: &str, object: &Value) -> Result<Option<Container>> {
     if !object["Config"]["Labels"][CLUSTER_LABEL].is_null() {
         return Ok(None);
     }
     let aliases = object["NetworkSettings"]["Networks"][network]["Aliases"].as_array();
     let aliases = Vec::from_iter(aliases.into_iter().flatten().map(|alias| text(alias).to_owned()));
-    read_container(real, &object, &aliases).map(Some)
+    read_container(real, object, &aliases).map(Some)
 }
 
 /// Brings the records up to date, and adds the containers that have joined the engine's network `kind`, or
 /// another one with a node.
 pub fn adopt(real: &RealEngine, base: &Paths) -> Result<()> {
     refresh_all(real, base)?;
+    record_new_members(real, base)?;
+    joined::adopt(real, base)
+}
+
+/// Records the containers that have joined the engine's network `kind`, and returns them.
+fn record_new_members(real: &RealEngine, base: &Paths) -> Result<Ids> {
+    let mut ids = Ids::new();
     for id in running_in(real, NAME)? {
-        if find(base, &id)?.is_none()
-            && let Some(container) = read_member(real, NAME, &id)?
-        {
+        if find(base, &id)?.is_some() {
+            continue;
+        }
+        let object = real.inspect(None, &id)?;
+        if let Some(container) = read_member(real, NAME, &object)? {
+            ids.insert(container.names[0].clone(), text(&object["Id"]).to_owned());
             record_member(base, container)?;
         }
     }
-    joined::adopt(real, base)
+    Ok(ids)
 }
 
 /// Adopts containers before a command that configures a node's registries. ctlptl connects its registry

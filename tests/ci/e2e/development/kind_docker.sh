@@ -11,9 +11,10 @@ exits() {
 address=${2%%/*}
 node=kind-control-plane
 
-mkdir engine containers
+mkdir engine containers next
 cat >engine/docker <<ENGINE
 #!/bin/sh
+echo "\$*" >>$PWD/calls
 case "\$*" in
 "inspect registry") echo '[{"Id": "0123456789abcdef", "Name": "/registry", "NetworkSettings": {"Networks": {},
     "Ports": {"5000/tcp": [{"HostIp": "${address%:*}", "HostPort": "${address#*:}"}]}}}]' ;;
@@ -24,10 +25,12 @@ case "\$*" in
 "ps -a --format {{.Names}}") echo registry && ls $PWD/containers ;;
 "ps -q --filter network=kind") grep -rl '"IPAddress": "[0-9]' $PWD/containers | sed 's|.*/||' ;;
 "network inspect kind") echo '[{"Name": "kind", "Id": "fedcba9876543210"}]' ;;
-"inspect one" | "inspect two") cat $PWD/containers/\$2 ;;
+"inspect one" | "inspect two" | "inspect three") cat $PWD/containers/\$2 ;;
 "context inspect"*) echo "\${DOCKER_HOST:-}" ;;
 "start one" | "stop one" | "rm one") ;;
 "run --network kind two") read -r _ ;;
+"run -d --network kind three")
+    cp $PWD/records $PWD/records-at-start && mv $PWD/next/three $PWD/containers ;;
 "save -- app:latest") cat $PWD/$1 ;;
 ps* | network*) ;;
 *) echo "real: \$*" && exit 7 ;;
@@ -107,27 +110,44 @@ exits 1 docker network disconnect build $node
 
 # The record of a container follows its engine, which gives an address that has become free to the next one.
 container() {
-    printf '[{"Id": "%s", "Name": "/%s", "NetworkSettings": {"Networks": {"kind": {"IPAddress": "%s"}}}}]' \
-        "$1" "$1" "$2" >"containers/$1"
+    printf '[{"Id": "%s", "Name": "/%s", "NetworkSettings": {"Networks": {"kind": %s}}}]' \
+        "$1" "$1" "{\"IPAddress\": \"$2\", \"Aliases\": [\"db\"]}" >"${3:-containers}/$1"
 }
-records() { cat "$(find "$HOME/../state/data" -maxdepth 2 -name kind-network.json)"; }
+ln -s "$(find "$HOME/../state/data" -maxdepth 1 -name clusters)/kind-network.json" records
+kubectl wait pod/web --for condition=Ready --timeout 60s
+in_pod() { kubectl exec web -- nslookup -type=a "$1" | grep -o '240\.243\.0\.[0-9]*'; }
 container one 192.0.2.2
 docker start one
 resolves one.
-records | grep -F 192.0.2.2
+grep -F 192.0.2.2 records
+first=$(in_pod db.)
 container one ""
 docker stop one
-records | exits 1 grep -F 192.0.2.2
+exits 1 grep -F 192.0.2.2 records
 container two 192.0.2.2
 # The engine ends this container when it gets a line. The watcher inherits descriptor 3, so cat waits for its last update.
 timeout 60 sh -c "until docker exec $node getent hosts two.; do :; done" | docker run --network kind two 3>&1 | cat
-rm containers/*
+second=$(in_pod two.)
+is "$(in_pod db.)" "$second"
+: >calls
+is "$(docker network inspect kind -f '{{len .Containers}} {{.Containers.two.Name}}')" "3 two"
+is "$(grep -c '^inspect two' calls)" 1
+rm containers/one
 DOCKER_HOST=other docker rm one
 resolves one.
 docker rm one
 exits 2 resolves one.
+
+# The second container ends unnoticed. The third gets its address from the engine, but no used one from skiff.
+container two ""
+container three 192.0.2.2 next
+docker run -d --network kind three
+exits 1 grep -F 192.0.2.2 records-at-start
+third=$(in_pod three.)
+is "$(printf '%s\n' "$first" "$second" "$third" | sort -u | wc -l)" 3
+is "$(in_pod db.)" "$third"
+rm containers/*
 is "$(docker network inspect fedcba987654 -f '{{.Id}} {{(index .IPAM.Config 0).Subnet}}')" "fedcba9876543210 127.243.0.0/16"
-kubectl wait pod/web --for condition=Ready --timeout 60s
 
 docker stop -t 1 $node
 exits 1 docker exec $node true
@@ -137,4 +157,5 @@ docker exec $node test -f /home-link/secret
 exits 1 docker rm $node
 is "$(exits 7 docker rm -f $node other | xargs)" "$node real: rm -f other"
 is "$(kind get clusters)" ""
+exits 1 test -e records
 echo passed
