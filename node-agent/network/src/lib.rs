@@ -75,8 +75,8 @@ use tracing::warn;
 pub use address::{DualRange, PodAddress};
 pub use address_changes::AddressChanges;
 pub use egress::{
-    MachineAccess, MachineRoute, Mode as EgressMode, OFFLINE_ADDRESS, Obstacle as EgressObstacle,
-    Status as EgressStatus,
+    HostForward, MachineAccess, MachineRoute, Mode as EgressMode, OFFLINE_ADDRESS,
+    Obstacle as EgressObstacle, Status as EgressStatus,
 };
 pub use features::NetworkFeature;
 pub use hold::HostAddresses;

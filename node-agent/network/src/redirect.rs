@@ -54,7 +54,7 @@ impl PodNetwork {
         if installed.as_ref() == Some(&wanted) {
             return Ok(());
         }
-        let failed = Error::of("redirect a pod's connections to external IPs");
+        let failed = Error::of("redirect a pod's connections to outside addresses");
         std::fs::write(self.config.dir.join(MARK_FILE), "").map_err(failed)?;
         *installed = None;
         let netns = pod.namespace.as_fd().try_clone_to_owned().map_err(failed)?;

@@ -30,6 +30,7 @@ mod host_ports;
 mod http_ports;
 mod ingress;
 mod mirror;
+mod outside;
 mod peers;
 mod pod_network;
 mod policy;
@@ -257,8 +258,7 @@ impl Traffic {
             .sleepers
             .note_pod(pod::uid(pod), pod::namespace(pod), Some(address.all().collect()));
         let (uid, namespace) = (pod::uid(pod), pod::namespace(pod));
-        services::external_ips::add_pod(&self.context, &self.services, uid, namespace, address.v4.into())
-            .await;
+        services::redirects::add_pod(&self.context, &self.services, uid, namespace, address).await;
         if is_new {
             let isolated = policy::isolate(&self.policies, address).await;
             isolated.map_err(AttachError::Policies)?;

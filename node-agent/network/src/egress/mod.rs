@@ -7,8 +7,10 @@
 //! pasta:      pod ─veth─► node namespace: masquerade ─pasta─► process pasta ═ bytes ═ host socket ─► world
 //! ```
 //!
-//! And the other way round, from the host's own processes to pods and services: `host`.
+//! And the other way round, from the host's own processes to pods and services: `host`. From other
+//! machines to an address that the host lacks: `arrivals`.
 
+mod arrivals;
 mod firewall;
 pub(crate) mod host;
 mod icmp;
@@ -47,6 +49,7 @@ use crate::{
     syn::Groups,
 };
 
+pub use arrivals::HostForward;
 pub use firewall::Obstacle;
 pub use machine::{MachineAccess, MachineRoute, OFFLINE_ADDRESS};
 pub(crate) use tcp::{Outbound, metrics};
@@ -237,6 +240,7 @@ impl Egress {
             outcome = outcome.and(forget(node, Family::V6).await);
         }
         if let Some(names) = self.host_link {
+            outcome = outcome.and(arrivals::replace(host, &names, Vec::new()).await);
             let table = names.host.clone();
             outcome = outcome.and(names.disconnect(host).await);
             if self.families.contains(&Family::V6) {

@@ -315,6 +315,12 @@ impl Rule {
         self.load_address(family, End::To).with("lookup", lookup)
     }
 
+    /// Matches packets from an address of a set of the same table.
+    pub fn source_in(self, family: Family, set: &str) -> Self {
+        let lookup = Attributes::default().text(1, set).number(2, REGISTER);
+        self.load_address(family, End::From).with("lookup", lookup)
+    }
+
     /// Matches packets whose sender is not reached by the interface they came in on.
     pub fn fails_reverse_path(self) -> Self {
         let lookup = Attributes::default()

@@ -7,8 +7,8 @@ mod balancer;
 pub(crate) mod cache;
 pub(crate) mod claims;
 pub(crate) mod convert;
-pub(crate) mod external_ips;
 mod failures;
+mod foreign;
 #[cfg(test)]
 mod growth;
 mod health;
@@ -18,6 +18,7 @@ pub(crate) mod machine;
 mod proxy_health;
 mod queue;
 mod ranges;
+pub(crate) mod redirects;
 mod retry;
 mod selection;
 mod sleepers;
@@ -82,7 +83,7 @@ pub(crate) struct Table {
     services: RwLock<BTreeMap<String, Arc<Service>>>,
     synced: watch::Sender<bool>,
     pub sleepers: Sleepers,
-    pub redirects: external_ips::Redirects,
+    pub redirects: redirects::Redirects,
     pub host_pods: host_network::Requests,
     pub subscription: subscription::Subscription,
     pub gateway_subscription: subscription::Subscription,
@@ -96,7 +97,7 @@ impl Default for Table {
             services: RwLock::default(),
             synced: watch::Sender::new(false),
             sleepers: Sleepers::default(),
-            redirects: external_ips::Redirects::default(),
+            redirects: redirects::Redirects::default(),
             host_pods: host_network::Requests::default(),
             subscription: subscription::Subscription::default(),
             gateway_subscription: subscription::Subscription::with_udp(),
@@ -186,7 +187,11 @@ pub(crate) fn start(
     let selection = Selection::new(&context, &table);
     context
         .tasks
-        .spawn_until_stop(external_ips::follow(Arc::clone(&context), Arc::clone(&table)));
+        .spawn_until_stop(redirects::follow(Arc::clone(&context), Arc::clone(&table)));
+    if !context.config.rootless {
+        let task = foreign::forward(Arc::clone(&context), Arc::clone(&table));
+        context.tasks.spawn_until_stop(task);
+    }
     let task = run(
         Arc::clone(&context),
         table,
@@ -221,6 +226,8 @@ struct ServiceLoop {
     listing: BTreeMap<String, Arc<Service>>,
     /// The Services that have changed since the last pass.
     dirty: BTreeSet<String>,
+    /// Whether the frontends of foreign load balancers may have changed since the last pass.
+    has_outdated_frontends: bool,
     queue: Queue,
     /// The tasks that give batches to the proxy. Each returns its namespace and its batch.
     listening: JoinSet<(String, Batch)>,
@@ -274,6 +281,7 @@ async fn run(
         retries: Retries::default(),
         listing: BTreeMap::new(),
         dirty: BTreeSet::new(),
+        has_outdated_frontends: false,
         queue: Queue::default(),
         listening: JoinSet::new(),
         starting: None,
@@ -318,6 +326,7 @@ async fn run(
             () = table.gateway_subscription.requested.notified() => {}
             changed = outputs.changed(), if waiting => waiting = changed.is_ok() && outputs.borrow().is_none(),
         }
+        state.update_frontends();
         state
             .selection
             .select(&state.cache, &mut state.dirty, state.names.is_used());
@@ -359,6 +368,7 @@ impl ServiceLoop {
                 self.table.services.write().clone_from(&self.cache.services);
                 self.table.synced.send_replace(true);
                 self.table.redirects.outdate_all();
+                self.has_outdated_frontends = true;
             }
             Event::Apply(service) => {
                 let key = key(&service);
@@ -367,9 +377,9 @@ impl ServiceLoop {
                     .services
                     .write()
                     .insert(key.clone(), Arc::clone(&service));
-                self.table.redirects.note_service(&service);
+                self.note_addresses(&service);
                 if let Some(old) = self.cache.services.insert(key.clone(), service) {
-                    self.table.redirects.note_service(&old);
+                    self.note_addresses(&old);
                 }
                 self.dirty.insert(key);
             }
@@ -377,7 +387,7 @@ impl ServiceLoop {
                 let key = key(&service);
                 self.table.services.write().remove(&key);
                 if let Some(old) = self.cache.services.remove(&key) {
-                    self.table.redirects.note_service(&old);
+                    self.note_addresses(&old);
                 }
                 self.dirty.insert(key);
             }
@@ -389,6 +399,20 @@ impl ServiceLoop {
                 is_balancer_disabled,
                 ..self.cache.location.clone()
             });
+        }
+    }
+
+    /// Notes the outside addresses of a Service that is or was as given.
+    fn note_addresses(&mut self, service: &Service) {
+        self.table.redirects.note_service(service);
+        self.has_outdated_frontends |= foreign::has_addresses(service, &self.cache.location);
+    }
+
+    fn update_frontends(&mut self) {
+        if self.cache.services_listed && std::mem::take(&mut self.has_outdated_frontends) {
+            let services = self.cache.services.values().map(Arc::as_ref);
+            let frontends = foreign::frontends(services, &self.cache.location);
+            self.table.redirects.set_frontends(frontends);
         }
     }
 
@@ -417,6 +441,7 @@ impl ServiceLoop {
         }
         if self.cache.location != location {
             self.cache.location = location;
+            self.has_outdated_frontends = true;
             self.dirty.extend(self.cache.services.keys().cloned());
         }
     }

@@ -1,5 +1,10 @@
 //! Load balancers with addresses of their own.
 
+use std::{
+    net::{SocketAddr, TcpStream},
+    time::Duration,
+};
+
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::{Event, Service};
 use kube::{
@@ -10,7 +15,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use skiff_tests::{Host, Lan, Namespace, User, eventually, web_deployment};
 
-use super::{Pair, get, web};
+use super::{Pair, address_of, get, inside, web};
 use crate::{has, same};
 
 skiff_tests::cases! {
@@ -25,6 +30,8 @@ skiff_tests::cases! {
 const FIRST: &str = "192.168.50.200";
 const SECOND: &str = "192.168.50.201";
 const POOL: &str = "--load-balancer-pool=192.168.50.200-192.168.50.201";
+/// An address that another controller gives, and that no machine has.
+const FOREIGN: &str = "198.51.100.50";
 
 /// A service of type LoadBalancer for the pods called `web`.
 fn balancer(name: &str, asks: &str) -> Value {
@@ -48,6 +55,16 @@ fn given(ns: &Namespace<'_>, name: &str) -> Result<String> {
         .wait(name, "to have an address", is_given)?
         .context("the service")?;
     address(&service).context("an address")
+}
+
+/// Writes a service's addresses, as another controller would.
+fn set_addresses(ns: &Namespace<'_>, name: &str, addresses: &[&str]) -> Result<()> {
+    let ingress = Vec::from_iter(addresses.iter().map(|ip| json!({"ip": ip})));
+    let patch = Patch::Merge(json!({"status": {"loadBalancer": {"ingress": ingress}}}));
+    let services: Api<Service> = ns.api();
+    ns.cluster()
+        .block_on(services.patch_status(name, &PatchParams::default(), &patch))?;
+    Ok(())
 }
 
 /// Waits for an event about a service.
@@ -101,6 +118,7 @@ fn an_address_of_the_pool_is_answered_by_one_node_and_moves_when_that_dies(user:
     };
     answers(FIRST)?;
     answers(SECOND)?;
+    another_controllers_address_is_served_where_it_is_routed(&lan, &ns, &one)?;
     let node = holder(&hosts, FIRST)?;
     told(&ns, "any", &format!("node {} announces {FIRST}", node.name()))?;
 
@@ -140,6 +158,49 @@ fn an_address_of_the_pool_is_answered_by_one_node_and_moves_when_that_dies(user:
     )?;
     ns.kubectl("delete service any").succeeds()?;
     same(given(&ns, "late")?, FIRST.to_owned())
+}
+
+/// Acts as MetalLB would for a Service with a class. `node` runs as root, and does not have the pod `web`.
+fn another_controllers_address_is_served_where_it_is_routed(
+    lan: &Lan,
+    ns: &Namespace<'_>,
+    node: &Host,
+) -> Result<()> {
+    let client = lan.switch();
+    let foreign = |range: &str| {
+        let mut service = balancer("foreign", "");
+        service["spec"]["loadBalancerClass"] = json!("example.com/other");
+        service["spec"]["loadBalancerSourceRanges"] = json!([range, "10.0.0.0/8"]);
+        service
+    };
+    let is_open = || {
+        let address = SocketAddr::new(FOREIGN.parse()?, 80);
+        let connected = client.inside(|| TcpStream::connect_timeout(&address, Duration::from_millis(300)));
+        anyhow::Ok(connected.is_ok())
+    };
+    let answers = || {
+        eventually("an answer to another machine", || {
+            same(is_open()?, true)?;
+            has(&get(client, &format!("{FOREIGN}:80"))?, &["Hello from web"])
+        })
+    };
+    ns.apply(&[foreign("192.168.50.0/24")])?;
+    set_addresses(ns, "foreign", &[FOREIGN])?;
+    client.ip(&format!("route add {FOREIGN}/32 via {}", node.address()))?;
+    answers()?;
+    eventually("an answer to the pod", || {
+        let answer = inside(ns, "web", &format!("timeout 2 wget -q -O - {FOREIGN}"))?;
+        has(&answer, &["Hello from web"])
+    })?;
+    ns.apply(&[foreign("203.0.113.0/24")])?;
+    eventually("a client outside the ranges", || same(is_open()?, false))?;
+    let mut open = foreign("");
+    open["spec"]["loadBalancerSourceRanges"] = json!([]);
+    ns.apply(&[open])?;
+    answers()?;
+    // The node port stays open, so only the end of the forward closes the address.
+    set_addresses(ns, "foreign", &[])?;
+    eventually("the end of the address", || same(is_open()?, false))
 }
 
 /// Ordinary users cannot add addresses to interfaces, so the operator routes them to a node.
@@ -228,28 +289,34 @@ fn the_holder_of_a_port_gets_no_clients_of_another_namespaces_pool_address(user:
 
     red.kubectl("delete deployment web").succeeds()?;
     eventually("the freed port", || has(&at_pool(9000)?, &["Hello from web"]))?;
-    another_controller_takes_over(&host, &blue)
+    another_controller_takes_over(&host, &blue, &red)
 }
 
-/// Disables the built-in load balancer, and acts as kube-vip would for the Service `web` with the port 9001.
-fn another_controller_takes_over(host: &Host, ns: &Namespace<'_>) -> Result<()> {
-    const FOREIGN: &str = "198.51.100.50";
+/// Disables the built-in load balancer, and acts as MetalLB would for the Service `web` with the port 9001.
+fn another_controller_takes_over(host: &Host, ns: &Namespace<'_>, other: &Namespace<'_>) -> Result<()> {
     host.skiff("down").succeeds()?;
     let mut options = host.node_options();
     options.extend(["--unset=load-balancer-pool", "--disable=servicelb"].map(str::to_owned));
     host.up(options).succeeds()?;
     told(ns, "web", &format!("Removed {FIRST}"))?;
-    let machine = host.link().netns();
-    machine.ip(&format!("address add {FOREIGN}/32 dev lo"))?;
-    let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": FOREIGN}]}}});
-    let services: Api<Service> = ns.api();
-    let patch = Patch::Merge(status);
-    ns.cluster()
-        .block_on(services.patch_status("web", &PatchParams::default(), &patch))?;
-    let fetch = format!("exec deployment/web -- busybox timeout 2 wget -q -O - {FOREIGN}:9001");
-    eventually("an answer to the pod", || {
-        has(&ns.kubectl(fetch.as_str()).succeeds()?, &["Hello from web"])
-    })?;
+    other.apply(&[web(host, "stranger", host)?])?;
+    let stranger = address_of(other, "stranger")?;
+    set_addresses(ns, "web", &[FOREIGN, &stranger])?;
+    let fetch = |client: &Namespace<'_>, pod: &str, address: &str| {
+        let command = format!("exec {pod} -- busybox timeout 2 wget -q -O - {address}");
+        client.kubectl(command.as_str()).succeeds()
+    };
+    for (client, pod) in [(ns, "deployment/web"), (other, "stranger")] {
+        eventually("an answer to the pod", || {
+            has(
+                &fetch(client, pod, &format!("{FOREIGN}:9001"))?,
+                &["Hello from web"],
+            )
+        })?;
+    }
+    // The Service has the port 8080 too, but a status captures no address of the cluster.
+    let answer = fetch(ns, "deployment/web", &format!("{stranger}:8080"))?;
+    has(&answer, &["Hello from stranger"])?;
     same(given(ns, "web")?, FOREIGN.to_owned())?;
     let uid = ns
         .kubectl("get service web -o jsonpath={.metadata.uid}")

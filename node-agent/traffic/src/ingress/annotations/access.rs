@@ -10,7 +10,7 @@ use skiff_ingress::{
 use skiff_protocol::names::cluster_dns::service_of;
 
 use super::reader::{Invalid, Reader, cookie_name, header_name, header_value, list, number};
-use crate::ingress::external::is_permitted_outside;
+use crate::outside::is_permitted_outside;
 
 const BURST_MULTIPLIER: u32 = 5;
 

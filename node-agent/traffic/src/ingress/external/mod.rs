@@ -32,7 +32,6 @@ use tokio::{
     time::{Interval, MissedTickBehavior, interval},
 };
 
-pub(super) use self::verdict::is_permitted_outside;
 use self::{
     egress::{Egress, Policy},
     groups::ExternalGroups,

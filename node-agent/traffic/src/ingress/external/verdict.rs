@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     ops::RangeInclusive,
 };
 
@@ -16,28 +16,10 @@ use super::{
     egress::{Egress, Peer},
     groups::MAX_GROUPS,
 };
-use crate::services::subscription::ResolvedService;
+use crate::{outside::is_permitted_outside, services::subscription::ResolvedService};
 
 /// The limit on the addresses outside the cluster that one name leads to.
 const MAX_ADDRESSES: usize = 64;
-
-/// Metadata services that are not link-local: Alibaba's, Azure's and that of AWS over IPv6.
-const METADATA: [IpAddr; 3] = [
-    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
-    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
-    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
-];
-
-/// Whether a tenant's name may lead to this address. The node's loopback and metadata services trust whoever
-/// reaches them.
-pub(in crate::ingress) fn is_permitted_outside(address: IpAddr) -> bool {
-    let address = address.to_canonical();
-    let is_local = match address {
-        IpAddr::V4(address) => address.is_link_local() || address.octets()[0] == 0,
-        IpAddr::V6(address) => address.is_unicast_link_local() || address.to_ipv4().is_some(),
-    };
-    !(is_local || address.is_loopback() || address.is_multicast() || METADATA.contains(&address))
-}
 
 /// The reason why a name has no backends. The text completes "Service X leads to Y, which".
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]

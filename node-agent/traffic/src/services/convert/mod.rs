@@ -31,8 +31,8 @@ pub(crate) use self::{
     record::record,
     spec::{
         assigned_addresses, balancer_addresses, cluster_ips, external_ips, has_external_addresses,
-        has_unserved_ports, is_for_another_proxy, is_for_gateway, is_from_pool, is_headless, is_shown_here,
-        protocol, reduce_to_node_ports, wants_node_addresses, without_repeats,
+        has_unserved_ports, is_for_another_proxy, is_for_gateway, is_foreign, is_from_pool, is_headless,
+        is_shown_here, protocol, reduce_to_node_ports, wants_node_addresses, without_repeats,
     },
 };
 use self::{

@@ -114,7 +114,7 @@ pub(crate) fn without_repeats(addresses: impl IntoIterator<Item = IpAddr>) -> Ve
 }
 
 /// Whether a load balancer belongs to another controller than the built-in one.
-fn is_foreign(service: &Service, location: &NodeLocation) -> bool {
+pub(crate) fn is_foreign(service: &Service, location: &NodeLocation) -> bool {
     let has_class = |spec: &ServiceSpec| spec.load_balancer_class.is_some();
     location.is_balancer_disabled || service.spec.as_ref().is_some_and(has_class)
 }

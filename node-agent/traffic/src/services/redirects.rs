@@ -1,7 +1,8 @@
-//! Lets pods reach the `externalIPs` that no node has, for the Services of their own namespace.
+//! Lets pods reach the addresses of Services that no node has: those of [`foreign`](super::foreign) load
+//! balancers, and the `externalIPs` of their own namespace.
 //!
-//! kube-proxy does that for all pods, so any tenant can take any address from all others (CVE-2020-8554).
-//! Here a Service redirects only its namespace's pods, and never from an address of the cluster or its nodes.
+//! kube-proxy serves `externalIPs` to all pods, so any tenant can take any address from all others
+//! (CVE-2020-8554). No Service redirects from an address of the cluster or its nodes.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -13,15 +14,15 @@ use std::{
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt as _;
 use parking_lot::Mutex;
-use skiff_pod_network::{PodNetwork, Redirect};
+use skiff_pod_network::{PodAddress, PodNetwork, Redirect};
 use skiff_support::chain;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tracing::warn;
 
-use super::{Table, convert};
+use super::{Table, convert, foreign::Frontend};
 use crate::{context::Context, ports::notice::KnownNode};
 
-/// The most pairs of an address and a port that are redirected for one namespace.
+/// The most pairs of an external IP and a port that are redirected for one namespace.
 const MAX_REDIRECTS: usize = 256;
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
@@ -29,7 +30,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(crate) struct Redirects {
     /// The namespace and the address of each pod, by its UID.
-    pods: Mutex<HashMap<String, (String, IpAddr)>>,
+    pods: Mutex<HashMap<String, (String, PodAddress)>>,
+    /// The frontends of foreign load balancers; `None` until the Services are known.
+    pub(super) frontends: watch::Sender<Option<Arc<[Frontend]>>>,
     outdated: Mutex<BTreeSet<String>>,
     changed: Notify,
 }
@@ -39,6 +42,16 @@ impl Redirects {
     pub(super) fn note_service(&self, service: &Service) {
         if has_external_ips(service) {
             self.outdate([service.namespace().unwrap_or_default()]);
+        }
+    }
+
+    pub(super) fn set_frontends(&self, frontends: Vec<Frontend>) {
+        let new = Some(frontends.into());
+        if self
+            .frontends
+            .send_if_modified(|known| std::mem::replace(known, new) != *known)
+        {
+            self.outdate_all();
         }
     }
 
@@ -59,14 +72,20 @@ impl Redirects {
 }
 
 /// Gives a pod that has just been attached its redirects. A failure does not keep the pod from starting.
-pub(crate) async fn add_pod(context: &Context, table: &Table, uid: &str, namespace: &str, address: IpAddr) {
+pub(crate) async fn add_pod(
+    context: &Context,
+    table: &Table,
+    uid: &str,
+    namespace: &str,
+    address: PodAddress,
+) {
     let redirects = &table.redirects;
     redirects
         .pods
         .lock()
         .insert(uid.to_owned(), (namespace.to_owned(), address));
     let network = context.network().await;
-    if !update_pod(context, &network, table, uid, &mut Plan::default()).await {
+    if !update_pod(context, &network, table, uid, &mut None).await {
         redirects.outdate([namespace.to_owned()]);
     }
 }
@@ -87,7 +106,7 @@ pub(super) async fn follow(context: Arc<Context>, table: Arc<Table>) {
         let mut must_retry = false;
         for (namespace, uids) in pods {
             let network = context.network().await;
-            let mut plan = Plan::default();
+            let mut plan = None;
             for uid in uids {
                 if !update_pod(&context, &network, &table, &uid, &mut plan).await {
                     redirects.outdated.lock().insert(namespace.clone());
@@ -96,6 +115,14 @@ pub(super) async fn follow(context: Arc<Context>, table: Arc<Table>) {
             }
         }
         let note_all = || {
+            let has_frontends = redirects
+                .frontends
+                .borrow()
+                .as_ref()
+                .is_some_and(|all| !all.is_empty());
+            if has_frontends {
+                redirects.outdate_all();
+            }
             table
                 .all()
                 .iter()
@@ -112,7 +139,23 @@ pub(super) async fn follow(context: Arc<Context>, table: Arc<Table>) {
 
 /// The redirects of a namespace, which are computed for the first of its pods. A later change outdates the
 /// namespace again.
-type Plan = Option<Vec<Redirect>>;
+#[derive(Default)]
+struct Plan {
+    frontends: Vec<Frontend>,
+    external_ips: Vec<Redirect>,
+}
+
+impl Plan {
+    /// Returns the redirects of one pod. The first that matches applies, so an external IP yields to a load
+    /// balancer.
+    fn of_pod(&self, pod: PodAddress) -> Vec<Redirect> {
+        let balancers = self
+            .frontends
+            .iter()
+            .filter_map(|frontend| frontend.redirect(pod));
+        balancers.chain(self.external_ips.iter().copied()).collect()
+    }
+}
 
 /// Returns false if the kernel refused the pod's redirects.
 async fn update_pod(
@@ -120,7 +163,7 @@ async fn update_pod(
     network: &PodNetwork,
     table: &Table,
     uid: &str,
-    plan: &mut Plan,
+    plan: &mut Option<Plan>,
 ) -> bool {
     let Some((namespace, address)) = table.redirects.pods.lock().get(uid).cloned() else {
         return true;
@@ -132,27 +175,36 @@ async fn update_pod(
         if plan.is_none() {
             *plan = of_namespace(context, network, table, &namespace);
         }
-        plan.clone()
+        plan.as_ref().map(|plan| plan.of_pod(address))
     };
-    let outcome = network.set_redirects(address, wanted).await;
+    let outcome = network.set_redirects(address.v4.into(), wanted).await;
     if let Err(error) = &outcome {
         warn!(
             error = chain(error),
-            namespace, "a pod may not reach the external IPs of its namespace"
+            namespace, "a pod may not reach external IPs and load balancers"
         );
     }
     outcome.is_ok()
 }
 
 /// Returns `None` until the Services and the nodes are known. Meanwhile a pod keeps its redirects.
-fn of_namespace(context: &Context, network: &PodNetwork, table: &Table, namespace: &str) -> Plan {
-    if !*table.synced.borrow() {
-        return None;
-    }
+fn of_namespace(context: &Context, network: &PodNetwork, table: &Table, namespace: &str) -> Option<Plan> {
+    let frontends = table.redirects.frontends.borrow().clone()?;
     let services = table.in_namespace(namespace, has_external_ips);
-    if services.is_empty() {
-        return Some(Vec::new());
+    if services.is_empty() && frontends.is_empty() {
+        return Some(Plan::default());
     }
+    let is_free = free_addresses(context, network)?;
+    let frontends = frontends.iter().filter(|frontend| is_free(frontend.address.ip()));
+    let external_ips = services.iter().flat_map(|service| of_service(service, &is_free));
+    Some(Plan {
+        frontends: frontends.cloned().collect(),
+        external_ips: external_ips.take(MAX_REDIRECTS).collect(),
+    })
+}
+
+/// Returns the test for an address that is no node's, pod's or Service's; `None` until the nodes are known.
+pub(super) fn free_addresses(context: &Context, network: &PodNetwork) -> Option<impl Fn(IpAddr) -> bool> {
     let mut taken = BTreeSet::from_iter(
         context
             .nodes
@@ -162,9 +214,7 @@ fn of_namespace(context: &Context, network: &PodNetwork, table: &Table, namespac
             .flat_map(KnownNode::addresses),
     );
     taken.extend(context.machine_addresses());
-    let is_free = |ip: IpAddr| !taken.contains(&ip) && !network.is_inside(ip);
-    let all = services.iter().flat_map(|service| of_service(service, &is_free));
-    Some(all.take(MAX_REDIRECTS).collect())
+    Some(move |ip: IpAddr| !taken.contains(&ip) && !network.is_inside(ip))
 }
 
 fn has_external_ips(service: &Service) -> bool {
