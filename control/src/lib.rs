@@ -1,6 +1,6 @@
 //! The control plane of one member: store, API server, controllers, scheduler and PKI wired together.
 //!
-//! [`member::start`] in `member.rs` is the main path: keys → store (replicated through [`peers`]) → API
+//! [`member::start`] is the main path: keys → store (replicated through [`peers`]) → API
 //! server → [`members`] → controllers while this member leads.
 //!
 //! A *member* is a server in the Raft group, and its *peers* are the other members. A member's *record* is
