@@ -5,7 +5,12 @@
 //! 2. The extension that `skiff kubeconfig` adds to the cluster entry. kubectl ignores it.
 //! 3. The contexts that skiff has written for the other servers.
 
-use std::{net::SocketAddr, path::PathBuf, time::Duration};
+use std::{
+    fs,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use anyhow::{Context as _, Result};
 use http::Uri;
@@ -16,7 +21,7 @@ use skiff_control::pki;
 use skiff_node_agent::local_addresses;
 
 use super::{Failover, USER, merge};
-use crate::{paths, server_url};
+use crate::{output, paths, server_url};
 
 /// The extension of a cluster entry that has the `urls` of all servers, and the `server` that the entry had.
 const EXTENSION: &str = "skiff.dev/servers";
@@ -45,12 +50,25 @@ impl Servers {
             None => Vec::new(),
         };
         let cache = cache_path(&config, &listed);
-        // A cache that is missing or unreadable leaves the kubeconfig's list, and the next answer replaces
-        // it.
-        let cached: Option<Vec<String>> = cache
-            .as_ref()
-            .and_then(|path| serde_json::from_slice(&std::fs::read(path).ok()?).ok());
-        Ok(Self::new(config, &cached.unwrap_or(listed), cache))
+        Ok(Self::with_cache(config, listed, cache))
+    }
+
+    /// Takes the other servers from the cache, or from `listed` if the cache does not exist.
+    fn with_cache(config: Config, listed: Vec<String>, cache: Option<PathBuf>) -> Self {
+        let urls = match cache.as_deref().map(read_cache) {
+            None | Some(Ok(None)) => listed,
+            Some(Ok(Some(cached))) => cached,
+            // The older list may name a removed server that now runs a restored copy. The command goes on
+            // with the kubeconfig's own server, whose answer replaces a damaged cache.
+            Some(Err(error)) => {
+                eprintln!(
+                    "skiff: warning: only the kubeconfig's own server is tried: {}",
+                    output::error_chain(&error)
+                );
+                Vec::new()
+            }
+        };
+        Self::new(config, &urls, cache)
     }
 
     /// Returns the servers of the current context.
@@ -111,7 +129,16 @@ impl Servers {
     }
 }
 
-async fn remember_members(client: &kube::Client, cache: &std::path::Path) -> Result<()> {
+/// Returns the URLs in a cache file; `None` if the file does not exist.
+fn read_cache(path: &Path) -> Result<Option<Vec<String>>> {
+    let Some(json) = paths::if_present(fs::read(path)).with_context(|| format!("read {path:?}"))? else {
+        return Ok(None);
+    };
+    let urls = serde_json::from_slice(&json).with_context(|| format!("parse {path:?}"))?;
+    Ok(Some(urls))
+}
+
+async fn remember_members(client: &kube::Client, cache: &Path) -> Result<()> {
     let request = http::Request::get(skiff_control::members::MEMBERS_PATH).body(Vec::new())?;
     let answer: Value = client.request(request).await?;
     let members = answer["members"].as_array().filter(|all| !all.is_empty());
@@ -120,10 +147,14 @@ async fn remember_members(client: &kube::Client, cache: &std::path::Path) -> Res
         .iter()
         .filter(|member| member["removing"] != true);
     let urls = urls_of(staying.filter_map(|member| member["address"].as_str()?.parse().ok()));
-    let text = json!(urls).to_string();
-    if paths::if_present(std::fs::read_to_string(cache))?.as_ref() != Some(&text) {
-        std::fs::create_dir_all(cache.parent().context("no directory")?)?;
-        pki::write_private(cache, &text)?;
+    write_cache(cache, &urls)
+}
+
+/// Replaces a cache file that has other URLs or cannot be read.
+fn write_cache(path: &Path, urls: &[String]) -> Result<()> {
+    if !matches!(read_cache(path), Ok(Some(cached)) if cached == urls) {
+        fs::create_dir_all(path.parent().context("no directory")?)?;
+        pki::write_private(path, &json!(urls).to_string())?;
     }
     Ok(())
 }
@@ -283,6 +314,29 @@ mod tests {
         assert_eq!(pointed(&with_extension, "https://b:1").await, ["a"]);
         assert!(pointed(&with_extension, "https://copy:1").await.is_empty());
         assert!(pointed(&with_contexts, "https://copy:1").await.is_empty());
+    }
+
+    #[tokio::test]
+    async fn only_a_missing_cache_leaves_the_older_list_of_the_kubeconfig() {
+        let file = Kubeconfig::from_yaml(&kubeconfig(&["https://a:1"])).unwrap();
+        let config = crate::kubeconfig::config(&file, CLUSTER).await.unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let cache = dir.path().join("servers/list");
+        let others = || {
+            let listed = vec!["https://removed:1".into()];
+            let servers = Servers::with_cache(config.clone(), listed, Some(cache.clone()));
+            String::from_iter(servers.others.iter().map(|url| url.host().unwrap()))
+        };
+        assert_eq!(others(), "removed");
+        fs::create_dir_all(&cache).unwrap();
+        assert_eq!(others(), "");
+        fs::remove_dir(&cache).unwrap();
+        for damaged in [&b""[..], b"[\"https://b", b"{}", b"\xff"] {
+            fs::write(&cache, damaged).unwrap();
+            assert_eq!(others(), "");
+            write_cache(&cache, &["https://b:1".into()]).unwrap();
+            assert_eq!(others(), "b");
+        }
     }
 
     #[test]
