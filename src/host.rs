@@ -10,6 +10,8 @@ use nix::unistd::getuid;
 use rustls::pki_types::DnsName;
 use skiff_node_agent::local_addresses::{self, DefaultAddress, LocalAddresses};
 
+use crate::server_url;
+
 /// How many addresses [`names_at`] returns. Other software may put thousands on a machine, and TLS clients
 /// limit a certificate's size.
 const MAX_ADDRESSES: usize = 64;
@@ -17,6 +19,21 @@ const MAX_ADDRESSES: usize = 64;
 /// Returns the address that this machine publishes unless it is given one.
 pub fn default_address() -> Result<DefaultAddress> {
     local_addresses::default_address().context("list this machine's addresses")
+}
+
+/// Returns the port of a server's URL that is known to name this machine. No name is looked up.
+pub fn local_port(url: &str) -> Option<u16> {
+    let authority = server_url::authority(url).ok()?;
+    let (name, port) = authority.rsplit_once(':')?;
+    let is_local = server_url::is_loopback(url)
+        || match name.trim_matches(['[', ']']).parse::<IpAddr>() {
+            Ok(address) => local_addresses::has(address).ok()?,
+            Err(_) => host_name().is_ok_and(|own| own.eq_ignore_ascii_case(name)),
+        };
+    if !is_local {
+        return None;
+    }
+    port.parse().ok()
 }
 
 /// Whether a socket that listens on `listen` accepts connections to the local address `address`.

@@ -4,7 +4,6 @@
 //! A file, an address or a directory that cannot be read leads to no cluster.
 
 use std::{
-    net::IpAddr,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
@@ -14,10 +13,11 @@ use kube::config::{Cluster, Kubeconfig};
 
 use super::Reach;
 use crate::{
-    host, kubeconfig,
+    host::local_port,
+    kubeconfig,
     output::printable,
     paths::{Paths, is_marked, named},
-    server_url, topology,
+    topology,
 };
 
 const MAX_FILE_BYTES: u64 = 16 << 20;
@@ -192,19 +192,6 @@ fn answers_at(paths: &Paths, url: &str) -> bool {
         .and_then(|port| port.trim().parse().ok());
     let mut ports = known.iter().filter_map(|own| local_port(own)).chain(forwarder);
     local_port(url).is_some_and(|port| ports.any(|own| own == port)) || known.iter().any(|own| own == url)
-}
-
-/// Returns the port of a URL that names this machine. No name is looked up.
-fn local_port(url: &str) -> Option<u16> {
-    let authority = server_url::authority(url).ok()?;
-    let (name, port) = authority.rsplit_once(':')?;
-    let is_local = match name.trim_matches(['[', ']']).parse::<IpAddr>() {
-        Ok(address) => skiff_node_agent::local_addresses::has(address).ok()?,
-        Err(_) => host::host_name().is_ok_and(|own| own.eq_ignore_ascii_case(name)),
-    };
-    port.parse()
-        .ok()
-        .filter(|_| is_local || server_url::is_loopback(url))
 }
 
 /// Returns the cluster whose data directory is `dir`, if it belongs to this user.

@@ -114,7 +114,9 @@ impl IngressListeners {
             .chain(listed)
             .find_map(|address| address.address.parse().ok());
         for listener in listeners.http.iter_mut().chain(&mut listeners.https) {
-            if let Some(ip) = own.filter(|_| listener.ip().is_unspecified()) {
+            if listener.ip().is_unspecified()
+                && let Some(ip) = own
+            {
                 listener.set_ip(ip);
             }
         }
@@ -240,7 +242,10 @@ fn report(choice: &Choice, args: &FormatArgs) -> Result<()> {
         services,
         server,
     } = machine;
-    if let Some(server) = server.as_ref().filter(|_| is_text && choice.is_api_only()) {
+    if is_text
+        && choice.is_api_only()
+        && let Some(server) = &server
+    {
         print_server(server);
     }
     let backup = server.as_ref().map(|server| &server.backup);

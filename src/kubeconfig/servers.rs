@@ -18,10 +18,9 @@ use kube::{Config, config::Kubeconfig};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use skiff_control::pki;
-use skiff_node_agent::local_addresses;
 
 use super::{Failover, USER, merge};
-use crate::{output, paths, server_url};
+use crate::{host, output, paths, server_url};
 
 /// The extension of a cluster entry that has the `urls` of all servers, and the `server` that the entry had.
 const EXTENSION: &str = "skiff.dev/servers";
@@ -239,12 +238,8 @@ fn listed(file: &Kubeconfig, context: &str) -> Option<Vec<String>> {
 /// that file, the user may have pointed it at a restored cluster.
 fn starts_with_this_machine(file: &Kubeconfig) -> bool {
     let first = file.clusters.first().and_then(|named| named.cluster.as_ref());
-    let url = first
-        .and_then(|cluster| cluster.server.as_deref())
-        .unwrap_or_default();
-    let address = url.strip_prefix("https://").map(str::parse::<SocketAddr>);
-    server_url::is_loopback(url)
-        || matches!(address, Some(Ok(address)) if matches!(local_addresses::has(address.ip()), Ok(true)))
+    let url = first.and_then(|cluster| cluster.server.as_deref());
+    url.and_then(host::local_port).is_some()
 }
 
 /// Returns the addresses of the contexts that skiff has written together with `context`. A context that the
@@ -255,8 +250,10 @@ fn of_contexts(file: &Kubeconfig, context: &str) -> Vec<String> {
         entry.is_some_and(|entry| entry.cluster == named.name && entry.user.as_deref() == Some(USER))
     };
     let own = file.contexts.iter().filter(is_own);
-    let Some(chosen) = cluster_of(file, context).filter(|_| own.clone().any(|named| named.name == context))
-    else {
+    if !own.clone().any(|named| named.name == context) {
+        return Vec::new();
+    }
+    let Some(chosen) = cluster_of(file, context) else {
         return Vec::new();
     };
     own.filter_map(|named| cluster_of(file, &named.name))
