@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use hyper::Request;
 use kube::Client;
 use skiff_control::members::identity::Identity;
-use skiff_health::{Group, Health, Reason, StopImpact, judge};
+use skiff_health::{Health, Reason, StopImpact};
 
 use crate::{
     executor, kubeconfig, members,
@@ -29,11 +29,9 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 pub async fn ask(client: &Client) -> Result<Health> {
     let request = Request::get(skiff_health::PATH).body(Vec::new())?;
     match client.request(request).await {
-        // A server of release 0.5.0 or earlier has only the list of members.
         Err(kube::Error::Api(status)) if status.code == 404 => {
             let list = members::ask(client).await?;
-            let group: Group = serde_json::from_value(list).context("parse the list of members")?;
-            Ok(judge(&group.into(), jiff::Timestamp::now()))
+            Health::from_members(list, jiff::Timestamp::now()).context("parse the list of members")
         }
         answer => answer.context("ask for the cluster's health"),
     }

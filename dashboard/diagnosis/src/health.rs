@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use serde::Deserialize as _;
-use skiff_health::{Group, Health, judge};
+use skiff_health::Health;
 
 use crate::{
     Case, Report, Subject, Text,
@@ -52,7 +52,7 @@ fn read(case: &Case) -> Option<Health> {
     }
     let document = evidence.read(EVIDENCE, answer)?;
     let parsed = if lacks_path {
-        Group::deserialize(&*document).map(|group| judge(&group.into(), Timestamp::now()))
+        Health::from_members(&*document, Timestamp::now())
     } else {
         Health::deserialize(&*document)
     };

@@ -14,7 +14,8 @@ mod quorum;
 #[cfg(test)]
 mod tests;
 
-use serde::{Deserialize, Serialize};
+use jiff::Timestamp;
+use serde::{Deserialize, Deserializer, Serialize};
 
 pub use self::{
     facts::{Backup, Claim, Disk, Facts, Group, Member, Node, Role, ServerReport},
@@ -36,6 +37,15 @@ pub struct Health {
 }
 
 impl Health {
+    /// Judges a cluster by its answer at `/skiff/v1/members`. A server of release 0.5.0 or earlier has only
+    /// that, and answers 404 at [`PATH`].
+    ///
+    /// # Errors
+    /// `list` does not describe a [`Group`].
+    pub fn from_members<'de, D: Deserializer<'de>>(list: D, now: Timestamp) -> Result<Self, D::Error> {
+        Ok(judge(&Group::deserialize(list)?.into(), now))
+    }
+
     /// Tells what stopping the members with these IDs does to the quorum.
     pub fn stop_impact(&self, ids: &[u64]) -> StopImpact {
         match &self.quorum {
