@@ -1,7 +1,7 @@
 //! The state of a volume's copies, as the commands and the dashboard show it. Its JSON form is the output of
 //! `skiff volume status`.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use jiff::Timestamp;
 use serde::Serialize;
@@ -24,8 +24,8 @@ use crate::inventory::{Inventory, State};
 /// Annotation of a claim: the node on which its volume is to be provisioned.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
-/// The least age at which a standby copy is stale. It must also be older than three intervals.
-const MIN_STALE_MILLIS: u64 = 60_000;
+/// The least [`stale_age`], however short the interval is.
+const MIN_STALE_AGE: Duration = Duration::from_secs(60);
 /// A time further in the future than this shows that two clocks differ.
 const MAX_SKEW_SECONDS: i64 = 5;
 
@@ -46,6 +46,11 @@ pub fn claim_status(claim: &Value) -> Status {
         },
         ..Status::default()
     }
+}
+
+/// Returns the age beyond which a standby copy that is updated at this interval is stale.
+pub fn stale_age(interval: Duration) -> Duration {
+    interval.saturating_mul(3).max(MIN_STALE_AGE)
 }
 
 /// Returns the failures of a task, without those of orders that have ended.
@@ -295,14 +300,12 @@ fn problems(status: &Status, now: Timestamp) -> Vec<Problem> {
             add(reason, format!("{subject} failed: {}", failure.message));
         }
     }
-    if let Some(interval) = placement
-        .settings
-        .standby_millis
-        .filter(|_| placement.fill.is_none())
+    if placement.fill.is_none()
+        && let Some(interval) = placement.settings.standby_millis
     {
-        let limit = i128::from(interval.saturating_mul(3).max(MIN_STALE_MILLIS));
+        let limit = stale_age(Duration::from_millis(interval));
         match status.newest_standby() {
-            Some((standby, seal)) if now.duration_since(seal.time).as_millis() > limit => {
+            Some((standby, seal)) if seal.time.checked_add(limit).is_ok_and(|end| end < now) => {
                 add(
                     "StandbyStale",
                     format!(

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use skiff_protocol::volume::{Id, Task};
-use skiff_volume_plan::controller::{self, Refusal};
-
-use skiff_volume_plan::summary::age;
+use skiff_volume_plan::{
+    controller::{self, Refusal},
+    summary::{age, stale_age},
+};
 
 use super::{nodes::NODE_ABSENCE_LIMIT, obstacle::Obstacle, pass::Pass};
 use crate::{machinery::Object, storage::record::new_id};
 
-/// The minimum age of a stale copy. Otherwise a copy is stale after three intervals.
-const MIN_STALE_AGE: Duration = Duration::from_secs(60);
 /// The pause after a failover that did not succeed.
 const FAILOVER_RETRY: Duration = Duration::from_secs(30);
 
@@ -33,7 +32,7 @@ impl Pass<'_> {
             return;
         };
         if let Some((standby, seal)) = volume.status.newest_standby()
-            && self.timers.has_passed(seal.time, MIN_STALE_AGE.max(interval * 3))
+            && self.timers.has_passed(seal.time, stale_age(interval))
         {
             let message = format!(
                 "The standby copy on node {} has the data of {:.0}",
