@@ -10,11 +10,12 @@ use std::{
 
 use http::{Method, Request, Version};
 use http_body::Body as _;
-use hyper::{body::Incoming, service::service_fn};
-use hyper_util::{
-    rt::{TokioExecutor, TokioIo},
-    server::conn::auto::Builder,
+use hyper::{
+    body::Incoming,
+    server::conn::{http1, http2},
+    service::service_fn,
 };
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     time::sleep,
@@ -36,28 +37,35 @@ const SEND_BUFFER_BYTES: usize = 64 * 1024;
 /// shared deadline expires.
 pub(super) const MAX_STREAMS: u32 = 200;
 
-/// Returns the HTTP settings for client connections.
-pub(super) fn builder() -> Builder<TokioExecutor> {
-    let mut builder = Builder::new(TokioExecutor::new());
-    // Vectored writes send a body from the buffer that it was read into.
-    builder
-        .http1()
+/// The HTTP settings for client connections. hyper-util's builder for both versions lacks `max_header_size`.
+pub(crate) struct Builders {
+    http1: http1::Builder,
+    http2: http2::Builder<TokioExecutor>,
+}
+
+pub(super) fn builders() -> Builders {
+    let mut http1 = http1::Builder::new();
+    // Vectored writes send a body from the buffer that it was read into. The buffer's size alone is no exact
+    // limit for a head, because one read may exceed it.
+    http1
         .writev(true)
         .preserve_header_case(true)
         .title_case_headers(true)
         .header_read_timeout(None)
+        .max_header_size(MAX_HEADER_BYTES)
         .max_buf_size(MAX_HEADER_BYTES);
-    builder
-        .http2()
+    let mut http2 = http2::Builder::new(TokioExecutor::new());
+    http2
         .max_concurrent_streams(MAX_STREAMS)
         .max_pending_accept_reset_streams(MAX_STREAMS as usize)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .max_header_list_size(MAX_HEADER_BYTES as u32);
-    builder
+    Builders { http1, http2 }
 }
 
+/// Serves HTTP/1, or HTTP/2 if the connection starts with its preface.
 pub(super) async fn serve<T>(client: &Arc<Client>, stream: T) -> io::Result<()>
 where
     T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -78,27 +86,55 @@ where
         }
         request::handle(open, request, unread)
     });
-    let stream = TokioIo::new(Escaping::new(stream, Arc::clone(client)));
-    let mut connection = pin!(client.worker.http.serve_connection_with_upgrades(stream, service));
+    let builders = &client.worker.http;
+    let (stream, service) = {
+        let stream = TokioIo::new(Escaping::new(stream, Arc::clone(client)));
+        let mut connection = builders.http1.serve_connection(stream, service).with_upgrades();
+        let shut_down = http1::UpgradeableConnection::graceful_shutdown;
+        let error = match run(client, Pin::new(&mut connection), shut_down).await? {
+            Err(error) if error.is_parse_version_h2() => error,
+            outcome => return outcome.map_err(io::Error::other),
+        };
+        let parts = connection
+            .into_parts()
+            .expect("an upgraded connection parses no more heads");
+        let mut stream = parts.io.into_inner();
+        if stream.has_written() {
+            return Err(io::Error::other(error));
+        }
+        stream.unread(&parts.read_buf);
+        (TokioIo::new(stream), parts.service)
+    };
+    let connection = pin!(builders.http2.serve_connection(stream, service));
+    let outcome = run(client, connection, http2::Connection::graceful_shutdown).await?;
+    outcome.map_err(io::Error::other)
+}
+
+/// Runs a connection to its end, and returns hyper's outcome. `shut_down` starts a graceful end.
+async fn run<C: Future<Output = hyper::Result<()>>>(
+    client: &Arc<Client>,
+    mut connection: Pin<&mut C>,
+    shut_down: impl FnOnce(Pin<&mut C>),
+) -> io::Result<hyper::Result<()>> {
     // `ending` runs as a separate task, so that its timer and signals are not polled for every request.
     let ending = AbortOnDropHandle::new(tokio::spawn(Arc::clone(client).ending()));
     tokio::select! {
         biased;
-        outcome = drive(client, connection.as_mut()) => return outcome.map_err(io::Error::other),
+        outcome = drive(client, connection.as_mut()) => return Ok(outcome),
         is_graceful = ending => if !is_graceful? {
-            return Ok(());
+            return Ok(Ok(()));
         },
     }
-    connection.as_mut().graceful_shutdown();
+    shut_down(connection.as_mut());
     let expired = async {
         sleep(GOAWAY_GRACE).await;
         client.timed_out().await;
     };
     tokio::select! {
         biased;
-        outcome = drive(client, connection) => outcome.map_err(io::Error::other),
-        () = expired => Ok(()),
-        () = client.closed() => Ok(()),
+        outcome = drive(client, connection) => Ok(outcome),
+        () = expired => Ok(Ok(())),
+        () = client.closed() => Ok(Ok(())),
     }
 }
 

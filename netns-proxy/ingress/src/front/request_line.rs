@@ -124,6 +124,7 @@ pub(super) struct Escaping<T> {
     is_title_case: bool,
     /// Encoded bytes that hyper has not read yet.
     pending: Bytes,
+    has_written: bool,
 }
 
 impl<T> Escaping<T> {
@@ -135,7 +136,18 @@ impl<T> Escaping<T> {
             heads: 0,
             is_title_case: true,
             pending: Bytes::new(),
+            has_written: false,
         }
+    }
+
+    /// Whether a response has been started.
+    pub fn has_written(&self) -> bool {
+        self.has_written
+    }
+
+    /// Puts back the bytes that were read last. They are not scanned again.
+    pub fn unread(&mut self, bytes: &[u8]) {
+        self.pending = [bytes, &self.pending].concat().into();
     }
 }
 
@@ -166,6 +178,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Escaping<T> {
 
 impl<T: AsyncWrite + Unpin> AsyncWrite for Escaping<T> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.has_written = true;
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }
 
@@ -174,6 +187,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Escaping<T> {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.has_written = true;
         Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
     }
 

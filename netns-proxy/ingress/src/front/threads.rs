@@ -4,13 +4,13 @@
 
 use std::{io, sync::Arc};
 
-use hyper_util::{rt::TokioExecutor, server::conn::auto::Builder};
 use tokio::runtime::Handle;
 use tokio_util::{
     sync::{CancellationToken, DropGuard},
     task::TaskTracker,
 };
 
+use super::http::{Builders, builders};
 use crate::{
     BackendTls, Shared, Timeouts,
     backend::{Call, Group, Pool, StageTimeouts},
@@ -21,7 +21,7 @@ use crate::{
 pub(crate) struct Worker {
     pub proxy: Arc<Shared>,
     pub pool: Pool,
-    pub http: Builder<TokioExecutor>,
+    pub http: Builders,
     pub connections: TaskTracker,
 }
 
@@ -64,7 +64,7 @@ impl Threads {
             let worker = Arc::new(Worker {
                 proxy: Arc::clone(proxy),
                 pool: Pool::new(proxy.config.budget, proxy.config.timeouts.backend_idle),
-                http: super::http::builder(),
+                http: builders(),
                 connections: TaskTracker::new(),
             });
             let runtime = start_thread(number, Arc::clone(&worker), stopped.clone())?;

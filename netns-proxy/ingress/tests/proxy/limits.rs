@@ -27,6 +27,75 @@ async fn oversized_headers_get_431() {
 }
 
 #[tokio::test]
+async fn the_limit_on_request_headers_is_exact_however_the_bytes_arrive() {
+    const LIMIT: usize = 64 << 10;
+    let backend = Backend::start(async |request| {
+        request.into_body().collect().await.unwrap();
+        http::Response::new(text(""))
+    })
+    .await;
+    let fixture = Fixture::new(&[backend.address]);
+    let post = "POST / HTTP/1.1\r\nHost: a\r\n";
+    let body = "b".repeat(3 * LIMIT);
+    // An earlier request changes the size of the read buffer, and may share a read with the head.
+    let earlier_requests = [
+        String::new(),
+        "GET / HTTP/1.1\r\nHost: a\r\n\r\n".to_owned(),
+        format!("{post}Content-Length: {}\r\n\r\n{body}", body.len()),
+        format!(
+            "{post}Transfer-Encoding: chunked\r\n\r\n{:x}\r\n{body}\r\n0\r\n\r\n",
+            body.len()
+        ),
+    ];
+    for (kind, earlier) in earlier_requests.iter().enumerate() {
+        for (length, status) in [(LIMIT, "200"), (LIMIT + 1, "431"), (LIMIT + 9000, "431")] {
+            let start = "GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nCookie: ";
+            let bytes = format!("{earlier}{start}{}\r\n\r\n", "x".repeat(length - start.len() - 4));
+            for piece in [
+                1000,
+                4096,
+                8191,
+                8193,
+                20_000,
+                50_000,
+                LIMIT - 1,
+                LIMIT,
+                bytes.len(),
+            ] {
+                let mut stream = fixture.send("").await;
+                for part in bytes.as_bytes().chunks(piece) {
+                    // The proxy may close the connection as soon as it has refused the head.
+                    if stream.write_all(part).await.is_err() {
+                        break;
+                    }
+                    tokio::task::yield_now().await;
+                }
+                let responses = until_closed(&mut stream).await;
+                let (_, last) = responses.rsplit_once("HTTP/1.1 ").expect(&responses);
+                assert_eq!(
+                    &last[..3],
+                    status,
+                    "{length} bytes in pieces of {piece}, after request {kind}"
+                );
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_connection_that_has_spoken_http_1_cannot_change_to_http_2() {
+    let backend = Backend::echoing().await;
+    let fixture = Fixture::new(&[backend.address]);
+    let mut stream = fixture.send("HEAD / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    read_head(&mut stream).await;
+    stream
+        .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+        .await
+        .unwrap();
+    assert_eq!(until_closed(&mut stream).await, "");
+}
+
+#[tokio::test]
 async fn slow_handshakes_and_headers_are_cut_off() {
     let fixture = Fixture::with(&[], |config| {
         config.timeouts.tls_handshake = SHORT;
