@@ -59,6 +59,13 @@ groups:
         annotations:
           summary: The CA or a server's certificate is near its end.
           description: Rotate the keys, or restart the server. skiff status has the details.
+      - alert: SkiffAcmeRenewalLate
+        expr: max without (instance) (skiff_health_finding{reason="AcmeRenewalLate"}) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: An automatic certificate is near its end, and has not been renewed.
+          description: Read the events of its Ingress or Gateway. skiff status has the details.
       - alert: SkiffBackupFailed
         expr: max without (instance) (skiff_health_finding{reason="BackupFailed"}) == 1
         for: 15m

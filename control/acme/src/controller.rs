@@ -16,8 +16,9 @@ use crate::{
     Settings,
     error::Error,
     issuer::{Issuer, challenges},
-    objects::SECRETS,
+    objects::{SECRETS, STATE_TYPE},
     plan::{Inputs, Plan, plan},
+    renewals,
 };
 
 /// The delay before a new plan, so that objects which are applied together share a plan and an order.
@@ -33,7 +34,9 @@ type Turn = Result<Option<Duration>, Error>;
 pub async fn run(api: Arc<dyn Api>, settings: Arc<Settings>) {
     let mut inputs = Inputs::new(api.clone());
     let mut secrets = api
-        .watch(SECRETS, |json| json.contains("kubernetes.io/tls"))
+        .watch(SECRETS, |json| {
+            json.contains("kubernetes.io/tls") || json.contains(STATE_TYPE)
+        })
         .fuse();
     let current = watch::Sender::new(Plan::new());
     let issuer = Arc::new(Issuer::new(api.clone(), settings.clone(), current.subscribe()));
@@ -120,11 +123,21 @@ impl Queue {
             WatchEvent::Synced => self.schedule_differences(&Plan::new(), plan),
             WatchEvent::Applied(json) | WatchEvent::Deleted(json) => {
                 // A Secret that cannot be decoded here is examined at the next recheck.
-                if let Ok(Secret { metadata }) = serde_json::from_slice(json)
-                    && let Some(requests) = plan.get(&metadata.namespace)
+                let Ok(Secret { metadata }) = serde_json::from_slice(json) else {
+                    return;
+                };
+                if let Some(requests) = plan.get(&metadata.namespace)
                     && requests.by_secret.contains_key(&metadata.name)
                 {
                     self.schedule(&metadata.namespace, SETTLE_TIME);
+                }
+                // A namespace may have ended its requests while no controller ran. Without a turn, its order
+                // history would go on saying that certificates are due.
+                if metadata.namespace == renewals::NAMESPACE
+                    && let Some(namespace) = metadata.name.strip_prefix(renewals::HISTORY_PREFIX)
+                    && !plan.contains_key(namespace)
+                {
+                    self.schedule(namespace, SETTLE_TIME);
                 }
             }
         }
@@ -162,5 +175,25 @@ impl Queue {
         if let Some(delay) = delay {
             self.schedule(&namespace, delay);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_order_history_gives_a_turn_to_a_namespace_without_requests() {
+        let plan = Plan::from([("asking".to_owned(), Default::default())]);
+        let mut queue = Queue::default();
+        for (namespace, name) in [
+            ("kube-system", "skiff-acme.ended"),
+            ("kube-system", "skiff-acme.asking"),
+            ("tenant", "skiff-acme.forged"),
+        ] {
+            let json = serde_json::json!({"metadata": {"namespace": namespace, "name": name}});
+            queue.schedule_secret(&WatchEvent::Applied(json.to_string().into()), &plan);
+        }
+        assert_eq!(Vec::from_iter(queue.due.keys()), ["ended"]);
     }
 }

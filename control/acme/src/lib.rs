@@ -22,6 +22,7 @@ mod issuer;
 mod mirror;
 mod objects;
 mod plan;
+pub mod renewals;
 
 pub use config::{Config, ConfigError, ExternalAccount, Settings};
 pub use controller::run;

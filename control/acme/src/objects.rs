@@ -15,7 +15,7 @@ use crate::error::Error;
 pub const SECRETS: ResourceName<'static> = core("secrets");
 /// The name prefix of the controller's own Secrets.
 pub const STATE_PREFIX: &str = "skiff-acme";
-const STATE_TYPE: &str = "skiff.dev/acme";
+pub const STATE_TYPE: &str = "skiff.dev/acme";
 const STATE_KEY: &str = "v1.json";
 
 pub const fn core(plural: &'static str) -> ResourceName<'static> {
@@ -73,6 +73,14 @@ pub fn digest(data: impl AsRef<[u8]>) -> String {
     hex::encode(Sha256::digest(data))
 }
 
+/// Returns the value of a [`State`]; `None` if the Secret holds something else.
+pub fn parse_state<T: DeserializeOwned>(secret: &Value) -> Option<T> {
+    if text(secret, "type") != STATE_TYPE {
+        return None;
+    }
+    serde_json::from_slice(&secret_data(secret, STATE_KEY)).ok()
+}
+
 /// A value in a Secret of `kube-system`, out of the tenants' reach.
 pub struct State<T> {
     pub value: T,
@@ -87,11 +95,10 @@ impl<T: Default + Serialize + DeserializeOwned> State<T> {
     pub async fn load(api: &dyn Api, suffix: &str, owners: &[Value]) -> Result<Self, Error> {
         let name = format!("{STATE_PREFIX}{suffix}");
         let (value, secret) = match find(api, SECRETS, NAMESPACE, &name).await? {
-            Some(secret) => {
-                let value = serde_json::from_slice(&secret_data(&secret, STATE_KEY)).ok();
-                let value = value.filter(|_| text(&secret, "type") == STATE_TYPE);
-                (value.ok_or(Error::State(name))?, Arc::unwrap_or_clone(secret))
-            }
+            Some(secret) => (
+                parse_state(&secret).ok_or(Error::State(name))?,
+                Arc::unwrap_or_clone(secret),
+            ),
             None => {
                 let metadata = json!({"namespace": NAMESPACE, "name": name, "ownerReferences": owners});
                 (

@@ -147,6 +147,7 @@ pub async fn start(mut config: Config) -> Result<Member> {
         serving: serving.clone(),
         to_members: tls_to_members.clone(),
         administration: config.administration.clone(),
+        has_acme: acme.is_some(),
     });
     let tasks = Tasks::default();
     spawn_store_tasks(&config, &tasks, &store, &membership)?;

@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_protocol::volume::Status;
 
@@ -22,6 +23,10 @@ pub struct Facts {
     pub nodes: Vec<Arc<Node>>,
     /// The claims that have a standby copy or scheduled backups.
     pub claims: Vec<Arc<Claim>>,
+    /// For each namespace with automatic certificates, the one that is due first.
+    pub renewals: Vec<Arc<Renewal>>,
+    /// The reason why `renewals` could not be read.
+    pub renewals_error: Option<String>,
     /// Whether the cluster was restored, and holds back its backups until it is confirmed.
     pub awaits_confirmation: bool,
 }
@@ -135,4 +140,15 @@ pub struct Claim {
     pub name: String,
     /// The state of its copies.
     pub status: Status,
+}
+
+/// An automatic certificate of an Ingress or a Gateway.
+#[derive(Clone, Debug)]
+pub struct Renewal {
+    /// The Secret that holds the certificate, as `NAMESPACE/NAME`.
+    pub secret: String,
+    /// The time at which the renewal is due.
+    pub renew_at: Timestamp,
+    /// The end of the certificate.
+    pub not_after: Timestamp,
 }

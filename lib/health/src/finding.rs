@@ -29,12 +29,15 @@ pub enum Subject {
     Node(String),
     /// The claim `NAMESPACE/NAME`.
     Claim(String),
+    /// The Secret `NAMESPACE/NAME` of an automatic certificate.
+    Secret(String),
 }
 
 impl Subject {
-    /// Whether the subject is an object of the API, which has events and a diagnosis of its own.
+    /// Whether the subject is an object of the API. Such an object, or the Ingress or Gateway of a Secret,
+    /// has events and a diagnosis of its own.
     pub fn is_object(&self) -> bool {
-        matches!(self, Self::Node(_) | Self::Claim(_))
+        matches!(self, Self::Node(_) | Self::Claim(_) | Self::Secret(_))
     }
 }
 
@@ -82,6 +85,8 @@ reasons! {
     DiskPressure,
     /// The CA or a server's certificate is near its end.
     CertificateExpiring,
+    /// An automatic certificate is near its end, because it has not been renewed.
+    AcmeRenewalLate,
     /// A server's latest scheduled backup failed.
     BackupFailed,
     /// A server's scheduled backup is overdue.
@@ -94,7 +99,7 @@ reasons! {
     StandbyMissing,
     /// The servers and nodes run different releases.
     MixedVersions,
-    /// A member that is up has not given its report.
+    /// A member that is up has not given its report, or the records of automatic certificates are unreadable.
     HealthUnknown,
 }
 

@@ -23,14 +23,13 @@ const MIN_CERTIFICATE_SECONDS: i64 = 2 * DAY_SECONDS;
 const MIN_AVAILABLE_BYTES: u64 = 2 << 30;
 /// A backup is late only after this time, which its upload may take.
 const BACKUP_GRACE_SECONDS: u64 = 3600;
-/// The most nodes or claims that get a finding of one reason, and the most releases that a finding names.
+/// The most objects that get a finding of one reason, and the most releases that a finding names.
 const MAX_NAMED: usize = 10;
 
 const CONFIRM_RESTORE: &str = "The restored cluster takes no backups until it is confirmed. If the original has \
                                stopped for good, run `skiff server confirm-restore`.";
 
-/// Judges a cluster at the time `now`. The size of the result does not depend on the number of nodes or
-/// claims.
+/// Judges a cluster at the time `now`. The size of the result does not depend on the number of objects.
 pub fn judge(facts: &Facts, now: Timestamp) -> Health {
     let quorum = Quorum::from_facts(facts);
     let mut findings = Findings::default();
@@ -45,6 +44,7 @@ pub fn judge(facts: &Facts, now: Timestamp) -> Health {
             findings.check_members(facts, quorum);
             findings.check_versions(facts);
             findings.check_nodes(facts);
+            findings.check_renewals(facts, now);
             for claim in &facts.claims {
                 findings.check_claim(claim, facts.awaits_confirmation, now);
             }
@@ -216,6 +216,41 @@ impl Findings {
                 Subject::Cluster,
                 format!("The cluster's CA {}.", expiry(left)),
                 "Check the servers' clocks, and replace the CA with `skiff server rotate-keys`.",
+            );
+        }
+    }
+
+    /// A renewal is late once half of the time for it has passed, so a short outage of the CA is no finding.
+    fn check_renewals(&mut self, facts: &Facts, now: Timestamp) {
+        if let Some(error) = &facts.renewals_error {
+            self.add(
+                Reason::HealthUnknown,
+                Subject::Cluster,
+                format!("The automatic certificates cannot be checked: {}.", quoted(error)),
+                "Check the server's log. If a record of ACME orders is damaged, delete its Secret.",
+            );
+        }
+        for renewal in &facts.renewals {
+            let left = renewal.not_after.duration_since(now);
+            if left >= now.duration_since(renewal.renew_at) {
+                continue;
+            }
+            let secret = &renewal.secret;
+            let remedy = if facts.awaits_confirmation {
+                "The restored cluster renews no certificates until it is confirmed. If the original has stopped \
+                 for good, run `skiff server confirm-restore`."
+            } else {
+                "The events of its Ingress or Gateway say why. If there are none, give every server --acme-directory."
+            };
+            self.add(
+                Reason::AcmeRenewalLate,
+                Subject::Secret(secret.clone()),
+                format!(
+                    "The certificate in Secret {} has not been renewed, and {}.",
+                    quoted(secret),
+                    expiry(left.as_secs())
+                ),
+                remedy,
             );
         }
     }

@@ -18,7 +18,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Deserializer, Serialize};
 
 pub use self::{
-    facts::{Backup, Claim, Disk, Facts, Group, Member, Node, Role, ServerReport},
+    facts::{Backup, Claim, Disk, Facts, Group, Member, Node, Renewal, Role, ServerReport},
     finding::{Finding, Reason, Subject},
     judge::judge,
     quorum::{MAX_LAG, MemberState, Quorum, StopImpact, majority},

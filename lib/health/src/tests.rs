@@ -27,6 +27,7 @@ fn cluster(servers: u64) -> Facts {
         group: serde_json::from_value(group).unwrap(),
         reports: (1..=servers).map(|id| (id, report.clone())).collect(),
         nodes: vec![node("1", false)],
+        renewals: vec![renewal(90), renewal(15)],
         ..Facts::default()
     }
 }
@@ -53,6 +54,16 @@ fn claim(placement: Value) -> Arc<Claim> {
 
 fn with_standbys(standbys: Value) -> Arc<Claim> {
     claim(json!({"settings": {"standbyMillis": 1000}, "standbys": standbys}))
+}
+
+/// Returns a certificate of 90 days that has this many left.
+fn renewal(days_left: i64) -> Arc<Renewal> {
+    let day = |offset: i64| Timestamp::from_second((1 + offset) * DAY).unwrap();
+    Arc::new(Renewal {
+        secret: "n/tls".into(),
+        renew_at: day(days_left - 30),
+        not_after: day(days_left),
+    })
 }
 
 fn report(facts: &mut Facts) -> &mut ServerReport {
@@ -106,6 +117,8 @@ fn each_fault_gives_its_finding_and_every_reason_has_a_fault() {
         (Reason::CertificateExpiring, |it| {
             report(it).certificate_seconds_left = -1
         }),
+        (Reason::AcmeRenewalLate, |it| it.renewals.push(renewal(14))),
+        (Reason::AcmeRenewalLate, |it| it.renewals.push(renewal(-1))),
         (Reason::BackupFailed, |it| backup(it).has_failed = true),
         (Reason::BackupLate, |it| backup(it).overdue_seconds = 3601),
         (Reason::VolumeBackupLate, |it| {
@@ -126,6 +139,9 @@ fn each_fault_gives_its_finding_and_every_reason_has_a_fault() {
         }),
         (Reason::MixedVersions, |it| it.nodes.push(node("2", false))),
         (Reason::HealthUnknown, |it| it.reports.retain(|id, _| *id != 2)),
+        (Reason::HealthUnknown, |it| {
+            it.renewals_error = Some("damaged".into())
+        }),
     ];
     for (reason, fault) in &faults {
         let mut facts = cluster(5);
@@ -221,15 +237,16 @@ fn nodes_and_tenants_can_neither_swell_the_result_nor_put_a_command_into_it() {
     for number in 0..1000 {
         let version = format!("`rm` \x1b[2J{number}{}", "x".repeat(1000));
         facts.nodes.push(node(&version, true));
+        facts.renewals.push(renewal(1));
         facts
             .claims
             .push(with_standbys(json!([{"id": "1", "node": "b"}])));
     }
     let findings = health(&facts).findings;
     let text = String::from_iter(findings.iter().map(|finding| &*finding.message));
-    assert_eq!(findings.len(), 21);
+    assert_eq!(findings.len(), 31);
     assert!(text.len() < 8000 && !text.contains(['`', '\x1b']), "{text}");
-    assert_eq!(text.matches("990 more").count(), 2);
+    assert_eq!(text.matches("990 more").count(), 3);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 pub mod challenges;
 mod events;
-mod order_history;
+pub mod order_history;
 
 use std::{panic::AssertUnwindSafe, slice, sync::Arc, time::Duration};
 
@@ -23,7 +23,7 @@ use crate::{
     authority::{Transport, account, order},
     certificate::{self, Leaf},
     error::Error,
-    objects::{SECRETS, State, core, find, write_secret},
+    objects::{SECRETS, State, core, find, secret_data, write_secret},
     plan::{Plan, Requests},
 };
 
@@ -168,10 +168,11 @@ impl Turn<'_> {
             .await;
         }
         let secret = find(self.api, SECRETS, self.namespace, goal.secret).await?;
-        if secret
-            .as_ref()
-            .is_some_and(|secret| !certificate::is_managed(secret))
-        {
+        let managed = secret.as_ref().filter(|secret| certificate::is_managed(secret));
+        // A certificate of an earlier directory counts too, because it is served until an order succeeds.
+        let served = managed.and_then(|secret| Leaf::parse(&secret_data(secret, "tls.crt")));
+        self.history.value.record_served(goal.secret, served.as_ref());
+        if secret.is_some() && managed.is_none() {
             let message = format!(
                 "Secret {:?} was written by someone else; delete it or name another to get a certificate",
                 goal.secret

@@ -45,6 +45,18 @@ pub struct Entry {
     renew_at: Option<Timestamp>,
     pub order: Option<PendingOrder>,
     pub failure: Option<Failure>,
+    /// The certificate that the last turn found in the Secret, if the controller is to renew it.
+    served: Option<Validity>,
+}
+
+/// The times of a certificate that the controller is to renew.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Validity {
+    /// The time at which the renewal is due.
+    pub renew_at: Timestamp,
+    /// The end of the certificate.
+    pub not_after: Timestamp,
 }
 
 #[derive(Clone, Deserialize, Serialize)]
@@ -112,6 +124,9 @@ impl OrderHistory {
                 since > now - HOLD_TIME
             });
             entry.order.take_if(|order| order.placed < now - ORDER_LIFETIME);
+            if request.is_none() {
+                entry.served = None;
+            }
             request.is_some()
                 || !entry.held.is_empty()
                 || entry
@@ -184,6 +199,31 @@ impl OrderHistory {
             self.attempts.push(now);
         }
         Step::Order
+    }
+
+    /// Records the certificate in a Secret; `None` if it has none that the controller is to renew.
+    pub fn record_served(&mut self, secret: &str, leaf: Option<&Leaf>) {
+        if let Some(leaf) = leaf {
+            let entry = self.entry(secret);
+            let postponed = entry
+                .renew_at
+                .filter(|time| (leaf.renew_at..leaf.not_after).contains(time));
+            entry.served = Some(Validity {
+                renew_at: postponed.unwrap_or(leaf.renew_at),
+                not_after: leaf.not_after,
+            });
+        } else if let Some(entry) = self.secrets.get_mut(secret) {
+            entry.served = None;
+        }
+    }
+
+    /// Returns the Secret whose certificate is due first.
+    pub fn first_due(&self) -> Option<(&str, Validity)> {
+        let served = self
+            .secrets
+            .iter()
+            .filter_map(|(secret, entry)| Some((secret.as_str(), entry.served?)));
+        served.min_by_key(|(_, validity)| validity.renew_at)
     }
 
     /// Whether an order for this Secret is under way.
@@ -279,6 +319,29 @@ mod tests {
             Step::Keep(leaf.renew_at)
         );
         (history, goal, leaf)
+    }
+
+    #[test]
+    fn a_certificate_is_due_only_while_it_is_requested_and_in_its_secret() {
+        let request = request();
+        let (mut history, _, leaf) = issued(&request);
+        let due = |history: &OrderHistory| {
+            history
+                .first_due()
+                .map(|(secret, it)| (secret.to_owned(), it.renew_at))
+        };
+        history.record_served("tls", Some(&leaf));
+        assert_eq!(due(&history), Some(("tls".into(), leaf.renew_at)));
+        let older = Leaf {
+            renew_at: START,
+            ..leaf
+        };
+        history.record_served("older", Some(&older));
+        assert_eq!(due(&history), Some(("older".into(), START)));
+        history.record_served("older", None);
+        assert_eq!(due(&history).unwrap().0, "tls");
+        history.prune(&Requests::default(), START);
+        assert_eq!(due(&history), None);
     }
 
     #[test]

@@ -126,17 +126,31 @@ impl Membership {
         let (reports, unanswered) = self.reports(&group).await;
         let store = self.store.clone();
         let objects = self.health.objects.clone();
+        let has_acme = self.health.sources.get().is_some_and(|sources| sources.has_acme);
+        let registry = if has_acme && group.has_quorum() {
+            Some(self.registry().await?.clone())
+        } else {
+            None
+        };
         // A cluster may have thousands of nodes and claims.
         let judging = tokio::task::spawn_blocking(move || -> Result<Health, Status> {
             let mut objects = objects.lock();
-            let facts = Facts {
+            let mut facts = Facts {
                 group,
                 reports,
                 unanswered,
                 nodes: objects.nodes(&store)?,
                 claims: objects.claims(&store)?,
                 awaits_confirmation: confirmation::is_pending(&store),
+                ..Facts::default()
             };
+            if let Some(registry) = registry {
+                // A damaged record must not hide the state of the quorum.
+                match objects.renewals(&store, &registry) {
+                    Ok(renewals) => facts.renewals = renewals,
+                    Err(error) => facts.renewals_error = Some(error.to_string()),
+                }
+            }
             Ok(judge(&facts, Timestamp::now()))
         });
         judging.await.map_err(Status::internal)?

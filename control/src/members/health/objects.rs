@@ -1,13 +1,17 @@
-//! Reads the facts about nodes and claims from the store. An object is parsed only when it has changed.
+//! Reads the facts about nodes, claims and automatic certificates from the store. An object is parsed only
+//! when it has changed.
 
 use std::{collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
 use serde_json::Value;
+use skiff_acme::renewals;
+use skiff_api::{Registry, Status, Target};
 use skiff_formats::json::text;
-use skiff_health::{Claim, Node};
-use skiff_store::{Error, Range, Revision, Store, key};
+use skiff_health::{Claim, Node, Renewal};
+use skiff_store::{Entry, Error, Range, Revision, Store, key};
 use skiff_volume_plan::summary::claim_status;
+use tokio::runtime::Handle;
 
 /// The facts of each object by its key, with the revision that they were read from.
 type Parsed<T> = HashMap<Bytes, (Revision, Option<Arc<T>>)>;
@@ -16,43 +20,84 @@ type Parsed<T> = HashMap<Bytes, (Revision, Option<Arc<T>>)>;
 pub(super) struct Cache {
     nodes: Parsed<Node>,
     claims: Parsed<Claim>,
+    renewals: Parsed<Renewal>,
 }
 
 impl Cache {
     pub fn nodes(&mut self, store: &Store) -> Result<Vec<Arc<Node>>, Error> {
-        refresh(&mut self.nodes, store, "nodes", |object| Some(node(object)))
+        refresh_plain(&mut self.nodes, store, "nodes", |object| Some(node(object)))
     }
 
     pub fn claims(&mut self, store: &Store) -> Result<Vec<Arc<Claim>>, Error> {
-        refresh(&mut self.claims, store, "persistentvolumeclaims", claim)
+        refresh_plain(&mut self.claims, store, "persistentvolumeclaims", claim)
+    }
+
+    /// Returns the certificate of each namespace that is due first. It reads only the ACME controller's own
+    /// Secrets, of which a namespace has one, and no tenant's. Call it on a thread that may block.
+    pub fn renewals(&mut self, store: &Store, registry: &Registry) -> Result<Vec<Arc<Renewal>>, Status> {
+        let resource = registry
+            .resource("", "v1", "secrets")
+            .ok_or_else(Status::no_such_path)?;
+        let folder = key::prefix("", "secrets", Some(renewals::NAMESPACE));
+        let prefix = key::object("", "secrets", renewals::NAMESPACE, renewals::HISTORY_PREFIX);
+        refresh(&mut self.renewals, store, prefix, |entry| {
+            let name = String::from_utf8_lossy(&entry.key[folder.len()..]);
+            let target = Target {
+                resource,
+                namespace: renewals::NAMESPACE,
+                name: &name,
+            };
+            // The stored value is encrypted.
+            let secret = match Handle::current().block_on(registry.get_value(&target)) {
+                Err(status) if status.code == 404 => return Ok(None),
+                found => found?,
+            };
+            let due = renewals::first_due(&secret).map_err(Status::internal)?;
+            Ok(due.map(|(secret, validity)| Renewal {
+                secret,
+                renew_at: validity.renew_at,
+                not_after: validity.not_after,
+            }))
+        })
     }
 }
 
-/// Returns the facts of all objects of a core resource, in the order of their keys.
-fn refresh<T>(
+/// Calls [`refresh`] for all objects of a core resource that is stored without encryption.
+fn refresh_plain<T>(
     parsed: &mut Parsed<T>,
     store: &Store,
     plural: &str,
     read: fn(&Value) -> Option<T>,
 ) -> Result<Vec<Arc<T>>, Error> {
+    refresh(parsed, store, key::prefix("", plural, None), |entry| {
+        // The API server stores only valid JSON.
+        let object = serde_json::from_slice::<Value>(&entry.value).ok();
+        Ok(object.and_then(|object| read(&object)))
+    })
+}
+
+/// Returns the facts of the objects whose keys start with `prefix`, in the order of their keys.
+fn refresh<T, E: From<Error>>(
+    parsed: &mut Parsed<T>,
+    store: &Store,
+    prefix: Bytes,
+    read: impl Fn(&Entry) -> Result<Option<T>, E>,
+) -> Result<Vec<Arc<T>>, E> {
     let page = store.range(&Range {
-        prefix: key::prefix("", plural, None),
+        prefix,
         ..Range::default()
     })?;
-    let mut earlier = std::mem::take(parsed);
+    let mut current = Parsed::with_capacity(page.entries.len());
     let mut all = Vec::new();
     for entry in page.entries {
-        let facts = match earlier.remove(&entry.key) {
-            Some((revision, facts)) if revision == entry.mod_revision => facts,
-            // The API server stores only valid JSON.
-            _ => serde_json::from_slice::<Value>(&entry.value)
-                .ok()
-                .and_then(|object| read(&object))
-                .map(Arc::new),
+        let facts = match parsed.get(&entry.key) {
+            Some((revision, facts)) if *revision == entry.mod_revision => facts.clone(),
+            _ => read(&entry)?.map(Arc::new),
         };
         all.extend(facts.clone());
-        parsed.insert(entry.key, (entry.mod_revision, facts));
+        current.insert(entry.key, (entry.mod_revision, facts));
     }
+    *parsed = current;
     Ok(all)
 }
 

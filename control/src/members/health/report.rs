@@ -11,12 +11,14 @@ use crate::{
     pki::{ServingCertificate, Tls},
 };
 
-/// The parts of the member that its report describes.
+/// The parts of the member that its report and its checks describe.
 pub(crate) struct Sources {
     pub store_dir: PathBuf,
     pub serving: Arc<ServingCertificate>,
     pub to_members: Arc<Tls>,
     pub administration: Option<Arc<dyn Administration>>,
+    /// Whether the member is set up to order certificates. Otherwise the records of orders are out of date.
+    pub has_acme: bool,
 }
 
 /// The state of this server's scheduled backups.

@@ -225,5 +225,18 @@ fn a_new_leader_completes_a_pending_renewal(user: User) -> Result<()> {
     )?;
     eventually("the renewed certificate", || {
         same(secret(survivor, "shop")? == first, false)
+    })?;
+    pebble.process.kill()?;
+    a_late_renewal_is_a_finding_until_the_ingress_is_deleted(survivor)
+}
+
+fn a_late_renewal_is_a_finding_until_the_ingress_is_deleted(server: &Host) -> Result<()> {
+    let health = || server.kubectl("get --raw /skiff/v1/members/health").succeeds();
+    eventually("the finding", || {
+        has(&health()?, &["AcmeRenewalLate", "Secret default/shop"])
+    })?;
+    server.kubectl("delete ingress shop").succeeds()?;
+    eventually("the end of the finding", || {
+        same(health()?.contains("AcmeRenewalLate"), false)
     })
 }
