@@ -17,7 +17,7 @@ use crate::{
         administration::{self, Query, ServerStatus},
         volume,
     },
-    executor, members,
+    executor, kubeconfig, members,
     node::readiness::node_is_ready,
     output::{printable, say},
     paths::Paths,
@@ -303,7 +303,10 @@ async fn ask(choice: &Choice, server: &mut Option<ServerStatus>) -> Result<Clust
     let client = servers.client();
     let version = client.apiserver_version().await.context("query the API server")?;
     let members = members::ask(&client).await?;
-    let health = crate::health::ask_with_quorum(&client).await?;
+    let mut health = crate::health::ask_with_quorum(&client).await?;
+    if let Some(end) = kubeconfig::administrator_expiry(servers.config()) {
+        health.check_kubeconfig(end - jiff::Timestamp::now().as_second());
+    }
     if choice.is_api_only() {
         match administration::ask(choice, &client, &Query::Server).await {
             Err(error) if error.is::<administration::EarlierRelease>() => {

@@ -138,6 +138,11 @@ impl Failover {
         &self.0.servers[self.0.current.load(Relaxed)]
     }
 
+    /// Returns the settings of the kubeconfig's own server.
+    pub fn config(&self) -> &Config {
+        &self.0.servers[0].config
+    }
+
     /// Returns the URL of the server that was chosen last.
     pub fn url(&self) -> &Uri {
         &self.current().config.cluster_url

@@ -101,6 +101,17 @@ pub fn export_as(paths: &Paths, server: Option<&str>, name: &str) -> Result<Stri
     Ok(merge::merge("", &entries, merge::Select::Always)?.text)
 }
 
+/// Returns the end of the administrator's certificate in a client's settings, in seconds since the epoch.
+/// Returns `None` for other credentials, whose owners choose their lifetime.
+pub fn administrator_expiry(config: &Config) -> Option<i64> {
+    let encoded = config.auth_info.client_certificate_data.as_ref()?;
+    // A certificate that does not parse is not the administrator's, and the client reports it.
+    let (_, pem) = x509_parser::pem::parse_x509_pem(&BASE64_STANDARD.decode(encoded).ok()?).ok()?;
+    let certificate = pem.parse_x509().ok()?;
+    let name = certificate.subject().iter_common_name().next()?.as_str().ok()?;
+    (name == USER).then(|| certificate.validity().not_after.timestamp())
+}
+
 /// Returns a kubeconfig that anyone may read. It has only a nameless cluster, with the CA and `server`.
 pub fn export_public(paths: &Paths, server: &str) -> Result<String> {
     let ca = BASE64_STANDARD.encode(AdminKubeconfig::parse(&read(paths)?)?.ca_pem);

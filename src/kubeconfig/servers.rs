@@ -336,6 +336,19 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn a_client_knows_the_end_of_the_administrators_certificate() {
+        let file = Kubeconfig::from_yaml(&kubeconfig(&["https://127.0.0.1:1"])).unwrap();
+        let servers = Servers::of_current(&file).await.unwrap();
+        let end = crate::kubeconfig::administrator_expiry(&servers.config).unwrap();
+        let days = (end - jiff::Timestamp::now().as_second()) / (24 * 3600);
+        assert!((89..=90).contains(&days), "{days}");
+        assert_eq!(
+            crate::kubeconfig::administrator_expiry(&servers.without_credentials().config),
+            None
+        );
+    }
+
     #[test]
     fn a_merged_cluster_keeps_its_list() {
         let text = with_list(kubeconfig(&["https://a:1"]), &["https://b:1".into()]).unwrap();

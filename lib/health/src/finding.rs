@@ -83,7 +83,7 @@ reasons! {
     DiskNearlyFull,
     /// A node is short of disk space.
     DiskPressure,
-    /// The CA or a server's certificate is near its end.
+    /// The CA, a server's certificate or the client's kubeconfig is near its end.
     CertificateExpiring,
     /// An automatic certificate is near its end, because it has not been renewed.
     AcmeRenewalLate,

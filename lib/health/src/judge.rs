@@ -18,6 +18,8 @@ const DAY_SECONDS: i64 = 24 * 3600;
 const MIN_CA_SECONDS: i64 = 90 * DAY_SECONDS;
 /// A server renews its certificates over four days before their end, so less means that the renewal fails.
 const MIN_CERTIFICATE_SECONDS: i64 = 2 * DAY_SECONDS;
+/// Nothing renews a copy of the administrator's kubeconfig, and its user may be away for a while.
+const MIN_KUBECONFIG_SECONDS: i64 = 14 * DAY_SECONDS;
 /// A disk is nearly full below both this space and a tenth of its size. That is twice the level at which a
 /// node evicts pods by default.
 const MIN_AVAILABLE_BYTES: u64 = 2 << 30;
@@ -61,6 +63,23 @@ pub fn judge(facts: &Facts, now: Timestamp) -> Health {
     Health {
         quorum,
         findings: findings.finish(),
+    }
+}
+
+impl Health {
+    /// Adds a finding if the administrator's certificate in a client's kubeconfig is near its end. No server
+    /// can judge this, because none knows of the copies.
+    pub fn check_kubeconfig(&mut self, seconds_left: i64) {
+        if seconds_left >= MIN_KUBECONFIG_SECONDS {
+            return;
+        }
+        self.findings.push(Finding {
+            reason: Reason::CertificateExpiring,
+            subject: Subject::Cluster,
+            message: format!("The certificate in your kubeconfig {}.", expiry(seconds_left)),
+            remedy: "Replace the kubeconfig with a new one from `skiff kubeconfig` on a server.".into(),
+        });
+        self.findings.sort_by(|one, other| one.reason.cmp(&other.reason));
     }
 }
 

@@ -173,6 +173,20 @@ fn a_small_disk_a_first_copy_and_the_refused_backup_of_a_restore_are_no_findings
 }
 
 #[test]
+fn a_kubeconfig_near_its_end_takes_its_place_among_the_findings() {
+    let mut facts = cluster(2);
+    backup(&mut facts).has_failed = true;
+    let mut health = health(&facts);
+    health.check_kubeconfig(14 * DAY);
+    assert_eq!(health.findings.len(), 2);
+    health.check_kubeconfig(13 * DAY);
+    assert_eq!(
+        health.findings[1].message,
+        "The certificate in your kubeconfig expires in 13d."
+    );
+}
+
+#[test]
 fn a_member_without_a_report_works_only_if_it_has_answered() {
     let mut facts = cluster(3);
     facts.reports.remove(&2);
