@@ -1,4 +1,5 @@
-//! Prometheus scrapes two rootless nodes with the manifest in `examples/monitoring`.
+//! Prometheus scrapes two rootless nodes with the manifest in `examples/monitoring`, and their server with
+//! the job in the guide.
 //!
 //! `SKIFF_PROMETHEUS_BIN` is its static binary.
 
@@ -8,13 +9,15 @@ use anyhow::{Context as _, Result};
 use serde_json::Value;
 use skiff_tests::{Host, ImageArchive, Lan, User, eventually};
 
-use crate::same;
+use crate::{has, same};
 
 skiff_tests::cases! {
     ordinary: prometheus_scrapes_both_nodes_directly_and_through_the_api;
 }
 
 const MANIFEST: &str = include_str!("../../../../examples/monitoring/prometheus.yaml");
+const RULES: &str = include_str!("../../../../examples/monitoring/rules.yaml");
+const GUIDE: &str = include_str!("../../../../docs/guides/monitoring.md");
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/monitoring/prometheus-image.sh");
 
 fn prometheus_scrapes_both_nodes_directly_and_through_the_api(user: User) -> Result<()> {
@@ -34,7 +37,16 @@ fn prometheus_scrapes_both_nodes_directly_and_through_the_api(user: User) -> Res
     first.wait_nodes_ready(&[&first, &second])?;
     archive.import(&first, image.context("the manifest has no image")?)?;
     first.kubectl(["cordon", second.name()]).succeeds()?;
-    let manifest = MANIFEST.replace("scrape_interval: 15s", "scrape_interval: 3s");
+    // These are the rights that the guide names.
+    for words in [
+        "create clusterrole servers --verb get --non-resource-url /metrics",
+        "create clusterrolebinding servers --clusterrole servers --serviceaccount monitoring:prometheus",
+        "-n default create role servers --verb list,watch --resource endpointslices,services,pods",
+        "-n default create rolebinding servers --role servers --serviceaccount monitoring:prometheus",
+    ] {
+        first.kubectl(words).succeeds()?;
+    }
+    let manifest = with_alerts()?.replace("scrape_interval: 15s", "scrape_interval: 3s");
     first.kubectl_with_input("apply -f -", manifest).succeeds()?;
 
     let series = |jobs: &[&str], nodes: &[&Host]| -> BTreeSet<String> {
@@ -53,12 +65,30 @@ fn prometheus_scrapes_both_nodes_directly_and_through_the_api(user: User) -> Res
             query(&first, "machine_cpu_cores>0")?,
             series(&cadvisor, &[&first, &second]),
         )?;
+        let server = first.url().replace("https://", "servers ");
+        same(query(&first, "skiff_health_finding==0")?, [server].into())?;
+        has(&ask(&first, "rules")?, &["SkiffQuorumLost"])?;
         same(query(&first, busy)?, series(&cadvisor, &[&first]))
     });
     outcome.with_context(|| {
         let logs = first.kubectl("-n monitoring logs deployment/prometheus --tail=20");
         format!("{:?}\n{logs}\n{}", ask(&first, "targets"), first.last_words())
     })
+}
+
+/// Returns the manifest with the rules, and with the guide's job for the servers.
+fn with_alerts() -> Result<String> {
+    let indented = |text: &str| String::from_iter(text.lines().map(|line| format!("    {line}\n")));
+    let job = GUIDE
+        .split("```yaml\n")
+        .find(|block| block.starts_with("rule_files"));
+    let (job, _) = job
+        .and_then(|block| block.split_once("```"))
+        .context("the guide has no job")?;
+    let files = format!("  rules.yaml: |\n{}  prometheus.yml: |\n", indented(RULES));
+    Ok(MANIFEST
+        .replace("    scrape_configs:\n", &indented(job))
+        .replace("  prometheus.yml: |\n", &files))
 }
 
 /// Returns the job and instance of each series that matches.
