@@ -1,7 +1,7 @@
 //! The control plane of one member: store, API server, controllers, scheduler and PKI wired together.
 //!
-//! [`member::start`] is the main path: keys → store (replicated through [`peers`]) → API
-//! server → [`members`] → controllers while this member leads.
+//! [`member::start`] is the main path: keys → store (replicated through [`peers`]) → API server → [`members`]
+//! → controllers while this member leads.
 //!
 //! A *member* is a server in the Raft group, and its *peers* are the other members. A member's *record* is
 //! its entry in the store. A *registration* ties a node's name to the key of one machine. The *stage* says

@@ -113,8 +113,8 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: A server does not report on its disk, certificates and backups.
-          description: Upgrade it, or read its log. skiff status has the details.
+          summary: A server's report, or a record of ACME orders, cannot be read.
+          description: Upgrade the server, or read its log. skiff status has the details.
       - alert: SkiffHealthNotScraped
         expr: absent(skiff_health_finding)
         for: 5m

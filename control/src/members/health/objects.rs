@@ -1,7 +1,7 @@
 //! Reads the facts about nodes, claims and automatic certificates from the store. An object is parsed only
 //! when it has changed.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use serde_json::Value;
@@ -11,7 +11,13 @@ use skiff_formats::json::text;
 use skiff_health::{Claim, Node, Renewal};
 use skiff_store::{Entry, Error, Range, Revision, Store, key};
 use skiff_volume_plan::summary::claim_status;
-use tokio::runtime::Handle;
+use tokio::{
+    runtime::Handle,
+    time::{Instant, timeout_at},
+};
+
+/// Bounds the reads of changed Secrets in one check. Each waits for the leader, which may just have failed.
+const SECRETS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The facts of each object by its key, with the revision that they were read from.
 type Parsed<T> = HashMap<Bytes, (Revision, Option<Arc<T>>)>;
@@ -40,6 +46,7 @@ impl Cache {
             .ok_or_else(Status::no_such_path)?;
         let folder = key::prefix("", "secrets", Some(renewals::NAMESPACE));
         let prefix = key::object("", "secrets", renewals::NAMESPACE, renewals::HISTORY_PREFIX);
+        let deadline = Instant::now() + SECRETS_TIMEOUT;
         refresh(&mut self.renewals, store, prefix, |entry| {
             let name = String::from_utf8_lossy(&entry.key[folder.len()..]);
             let target = Target {
@@ -48,7 +55,8 @@ impl Cache {
                 name: &name,
             };
             // The stored value is encrypted.
-            let secret = match Handle::current().block_on(registry.get_value(&target)) {
+            let answer = Handle::current().block_on(timeout_at(deadline, registry.get_value(&target)));
+            let secret = match answer.map_err(|_| Status::unavailable("reading their records timed out"))? {
                 Err(status) if status.code == 404 => return Ok(None),
                 found => found?,
             };
@@ -92,7 +100,14 @@ fn refresh<T, E: From<Error>>(
     for entry in page.entries {
         let facts = match parsed.get(&entry.key) {
             Some((revision, facts)) if *revision == entry.mod_revision => facts.clone(),
-            _ => read(&entry)?.map(Arc::new),
+            _ => match read(&entry) {
+                Ok(facts) => facts.map(Arc::new),
+                Err(error) => {
+                    // The next call goes on from here.
+                    parsed.extend(current);
+                    return Err(error);
+                }
+            },
         };
         all.extend(facts.clone());
         current.insert(entry.key, (entry.mod_revision, facts));
