@@ -23,6 +23,8 @@ pub struct Timeouts {
     pub handshake: Duration,
     /// For the head of an HTTP/1 request. Default: 30 s.
     pub request_head: Duration,
+    /// At shutdown, a connection that is younger than this may still send its first request. Default: 1 s.
+    pub first_request: Duration,
     /// For the whole body of a request, unless it is proxied; then the answer is 408. Default: 60 s.
     pub request_body: Duration,
     /// A connection without an authenticated request for this long takes no more requests. Default: 60 s.
@@ -38,6 +40,7 @@ impl Default for Timeouts {
         Self {
             handshake: Duration::from_secs(10),
             request_head: Duration::from_secs(30),
+            first_request: Duration::from_secs(1),
             request_body: Duration::from_secs(60),
             idle: Duration::from_secs(60),
             linger: Duration::from_secs(30),

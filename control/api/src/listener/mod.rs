@@ -17,7 +17,11 @@ use hyper_util::{
     server::conn::auto,
 };
 use rustix::process::{Resource, getrlimit};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::SetOnce,
+    time::{Instant, timeout_at},
+};
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::task::TaskTracker;
 
@@ -215,7 +219,14 @@ async fn serve(stream: BoxStream, remote: Arc<Peer>, slot: Option<Slot>, app: Ar
     let backlogs = Arc::new(Backlogs::default());
     let requests = activity.clone();
     let responses = backlogs.clone();
+    let is_used = Arc::new(SetOnce::new());
+    let used = is_used.clone();
+    let first_request_end = Instant::now() + timeouts.first_request;
     let service = service_fn(move |request| {
+        if !used.initialized() {
+            // Only this closure sets the value.
+            let _ = used.set(());
+        }
         let app = app.clone();
         let remote = remote.clone();
         let responses = responses.clone();
@@ -264,6 +275,13 @@ async fn serve(stream: BoxStream, remote: Arc<Peer>, slot: Option<Slot>, app: Ar
     let socket = holding(stream, activity.clone());
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(socket), service);
     let mut connection = std::pin::pin!(connection);
+    // A client cannot tell whether a request on a new connection was carried out, so it could not repeat one
+    // that crosses the closing.
+    let mut stopped = std::pin::pin!(async {
+        stop.cancelled().await;
+        // The future is boxed, because every connection would otherwise have room for it.
+        let _ = Box::pin(timeout_at(first_request_end, is_used.wait())).await;
+    });
     let mut is_closing = false;
     let ended = loop {
         let period = if is_closing {
@@ -279,7 +297,7 @@ async fn serve(stream: BoxStream, remote: Arc<Peer>, slot: Option<Slot>, app: Ar
                 tracing::debug!(%peer, "closed a connection with an unread response");
                 return;
             }
-            () = stop.cancelled(), if !is_closing => {}
+            () = &mut stopped, if !is_closing => {}
             () = activity.idle_for(period) => {
                 if is_closing {
                     tracing::debug!(%peer, "closed an idle connection");

@@ -238,3 +238,25 @@ async fn a_burst_of_cancelled_requests_leaves_the_connection_open() -> anyhow::R
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_that_is_new_at_the_shutdown_gets_its_first_request_answered() -> anyhow::Result<()> {
+    let cluster = Cluster::start_with_timeouts(Timeouts {
+        first_request: DEADLINE,
+        ..Timeouts::default()
+    })
+    .await?;
+    let client = cluster.admin()?;
+    let mut new = client.handshake().await?;
+    let mut used = after(&client, GET).await?;
+    used.read_exact(&mut [0]).await?;
+    let asking = async {
+        closed(used).await?;
+        new.write_all(GET).await?;
+        new.flush().await?;
+        closed(new).await
+    };
+    let ((), answer) = tokio::join!(cluster.server.shutdown(), asking);
+    assert!(answer?.starts_with("HTTP/1.1 200"));
+    Ok(())
+}
