@@ -3,6 +3,7 @@
 use std::{
     fs::{File, TryLockError},
     io,
+    sync::Mutex,
     time::Duration,
 };
 
@@ -21,9 +22,6 @@ use crate::{
 
 /// The time for an answer, which exceeds a server's waits for its leader and for the other members.
 const TIMEOUT: Duration = Duration::from_secs(15);
-
-/// The time for a server to end its look for an [`Announcement`].
-const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Fetches the health.
 pub async fn ask(client: &Client) -> Result<Health> {
@@ -80,8 +78,8 @@ pub fn require_no_finding(health: &Health) -> Result<()> {
 /// health does not count them as working.
 ///
 /// Each command announces its stop before it asks for the health. Of two commands on different machines, at
-/// least one therefore knows of the other. The announcement is a lock on the record of the server's process,
-/// so it also ends when the command is killed.
+/// least one therefore knows of the other. The announcement is a shared lock on the record of the server's
+/// process, so it also ends when the command is killed.
 #[derive(Default)]
 #[must_use]
 pub struct Announcement {
@@ -94,8 +92,8 @@ impl Announcement {
         let mut locks = Vec::new();
         for server in servers {
             for record in process::open_records(&server.run, "server")? {
-                // If the lock stays taken, another command has made the same announcement.
-                locks.extend(process::lock(record, LOCK_TIMEOUT)?);
+                record.lock_shared()?;
+                locks.push(record);
             }
         }
         Ok(Self { _locks: locks })
@@ -103,9 +101,13 @@ impl Announcement {
 
     /// Whether the stop of the server in these directories is announced.
     pub fn exists(server: &Paths) -> io::Result<bool> {
+        // Only the server asks, and two of its threads would take each other for a command.
+        static PROBING: Mutex<()> = Mutex::new(());
+        let _probing = PROBING.lock();
         for record in process::open_records(&server.run, "server")? {
-            match record.try_lock_shared() {
-                Ok(()) => {}
+            match record.try_lock() {
+                // A child that another thread is starting would keep the lock after the file is closed.
+                Ok(()) => record.unlock()?,
                 Err(TryLockError::WouldBlock) => return Ok(true),
                 Err(TryLockError::Error(error)) => return Err(error),
             }

@@ -24,7 +24,7 @@ pub struct UpgradeArgs {
     /// Seconds to wait for each machine
     #[arg(long, default_value_t = 600, value_name = "SECONDS")]
     pub timeout: u32,
-    /// Do not ask, even if a restart loses the quorum, as with two servers
+    /// Do not ask, even if a node is down, or a restart loses the quorum, as with two servers
     #[arg(long, short)]
     pub yes: bool,
 }

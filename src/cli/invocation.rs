@@ -9,6 +9,7 @@ use super::{Cli, Command};
 use crate::{
     choice::{self, Choice, Selectors, Sourced},
     cluster_lock::ClusterLock,
+    paths::Paths,
     settings::{ConfigFile, GivenSettings, Source},
     upgrade::CHECK_COMMAND,
 };
@@ -32,14 +33,7 @@ impl Invocation {
         let mut root = Cli::command();
         let matches = root.try_get_matches_from_mut(words)?;
         let command = Cli::from_arg_matches(&matches)?.command;
-        let mut leaf = &root;
-        let mut leaf_matches = &matches;
-        while let Some((name, inner)) = leaf_matches.subcommand()
-            && let Some(subcommand) = leaf.find_subcommand(name)
-        {
-            leaf = subcommand;
-            leaf_matches = inner;
-        }
+        let (leaf, leaf_matches) = innermost(&root, &matches);
         let (selectors, config) = selectors(leaf_matches)?;
         let (reach, effect) = command.intent();
         let choice = choice::choose(&selectors, reach, effect)?;
@@ -92,22 +86,40 @@ impl Invocation {
     }
 }
 
-/// Answers [`CHECK_COMMAND`], by which a running server or agent asks this binary whether it understands that
-/// process's command line and configuration file. The answer is this binary's version.
-///
-/// It chooses no cluster, because a rootless agent asks from its user namespace, where it seems to be root.
+/// Answers [`CHECK_COMMAND`], by which a running server or agent asks this binary whether it accepts that
+/// process's settings. The answer is this binary's version. Nothing is written.
 pub fn check_start_if_asked() -> Option<Result<()>> {
-    let mut words = std::env::args_os().skip(1).peekable();
-    if words.peek()? != CHECK_COMMAND {
+    let mut words = std::env::args_os().skip(1);
+    if words.next()? != CHECK_COMMAND {
         return None;
     }
+    // The directories are given, because a rootless agent asks from its user namespace, where it seems to be
+    // root.
+    let paths = Paths::new(words.next()?.into(), words.next()?.into());
     let check = || {
-        let matches = Cli::command().try_get_matches_from(words)?;
-        selectors(matches.subcommand().map_or(&matches, |(_, inner)| inner))?;
+        let mut root = Cli::command();
+        let matches = root.try_get_matches_from_mut(std::iter::once("skiff".into()).chain(words))?;
+        let (leaf, leaf_matches) = innermost(&root, &matches);
+        let (_, config) = selectors(leaf_matches)?;
+        GivenSettings::collect(leaf, leaf_matches, &config, false)?.check_with_record(&paths)?;
         crate::output::say!("skiff {}", env!("CARGO_PKG_VERSION"));
         crate::output::finish()
     };
     Some(check())
+}
+
+/// Returns the subcommand that a command line ends in, and its arguments.
+fn innermost<'a>(
+    mut command: &'a clap::Command,
+    mut matches: &'a ArgMatches,
+) -> (&'a clap::Command, &'a ArgMatches) {
+    while let Some((name, inner)) = matches.subcommand()
+        && let Some(subcommand) = command.find_subcommand(name)
+    {
+        command = subcommand;
+        matches = inner;
+    }
+    (command, matches)
 }
 
 /// Reads the configuration file, and collects everything that selects a cluster. `matches` are those of the

@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
+use futures::FutureExt as _;
 use prometheus_client::metrics::gauge::Gauge;
 use skiff_control::{
     audit, confirmation, member,
@@ -195,14 +196,14 @@ fn serve(
         ))),
         pki: pki.clone(),
     };
-    runtime()?.block_on(async {
+    let starts_again = runtime()?.block_on(async {
         let id = config.identity.id;
         // The same signal listener is used throughout, because a signal that arrives between two listeners is
         // lost.
         let mut shutdown = std::pin::pin!(shutdown_signal());
         let member = tokio::select! {
             member = member::start(config) => member?,
-            () = &mut shutdown => return Ok(()),
+            () = &mut shutdown => return Ok(false),
         };
         if let Err(error) = store_origin::record(paths) {
             tracing::warn!(error = format!("{error:#}"), "cannot record the store's origin");
@@ -231,7 +232,8 @@ fn serve(
         daemon.set_ready();
         tasks.spawn_essential_until_stop("kubeconfig", kubeconfig.run(member.members()));
         let ended = tokio::select! {
-            () = &mut shutdown => Ok(()),
+            () = &mut shutdown => Ok(false),
+            () = daemon.restarting() => Ok(true),
             error = member.failed() => Err(error),
         };
         // During a drill on the original's machine, the address on the interface is the original's.
@@ -249,10 +251,11 @@ fn serve(
         if let Some(Err(error)) = own_virtual_ip.map(virtual_ip::withdraw) {
             tracing::warn!(?error, "cannot remove the virtual IP; it expires by itself");
         }
-        ended
+        // A signal that has arrived during the restart means that the server is to stay down.
+        anyhow::Ok(ended? && shutdown.now_or_never().is_none())
     })?;
     // A monitor starts the next server itself, outside the namespaces that this one may have entered.
-    if daemon.is_restarting() && !process::has_monitor(&paths.run) {
+    if starts_again && !process::has_monitor(&paths.run) {
         return Err(daemon.start_again());
     }
     Ok(())

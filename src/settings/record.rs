@@ -224,6 +224,15 @@ impl Record {
     }
 }
 
+impl GivenSettings {
+    /// Fails if a start with these settings and the remembered ones would refuse a value.
+    pub fn check_with_record(&self, paths: &Paths) -> Result<()> {
+        let record = Record::load(paths)?;
+        record.check_known()?;
+        merge(self, &record.settings, Recall::Remembered, &Layer::new()).map(drop)
+    }
+}
+
 /// Returns the form in which a restore takes over an entry of a backup; `None` if it does not. `is_closed`
 /// says that this machine's own record closes the cluster.
 fn portable(key: &Key, entry: &Entry, is_named: bool, is_closed: bool) -> Option<Entry> {

@@ -25,8 +25,9 @@ use nix::sys::signal::{Signal, kill};
 use serde_json::Value;
 use skiff_health::StopImpact;
 use skiff_support::{atomic_file::directory_of, temporary};
+use tokio::sync::SetOnce;
 
-pub use self::program::{CHECK_COMMAND, digest_of};
+pub use self::program::CHECK_COMMAND;
 use self::{
     program::{Digests, Upload},
     protocol::{Operation, Restart, SILENCE_TIMEOUT, Status},
@@ -66,7 +67,7 @@ struct Shared {
     can_restart: bool,
     instance: u32,
     is_ready: AtomicBool,
-    is_restarting: AtomicBool,
+    restarting: SetOnce<()>,
     digests: Digests,
     /// Only one operation changes anything at a time.
     progress: Mutex<Progress>,
@@ -88,13 +89,13 @@ impl Daemon {
         Self(Arc::new(Shared {
             role,
             paths: paths.clone(),
-            program: process::own_program(),
+            program: trial::program_of(&process::own_program(), role),
             config_file: given.config_path().to_owned(),
             is_allowed: start.settings.node.allow_upgrades,
             can_restart,
             instance: rand::random(),
             is_ready: AtomicBool::new(false),
-            is_restarting: AtomicBool::new(false),
+            restarting: SetOnce::new(),
             digests: Digests::default(),
             progress: Mutex::default(),
         }))
@@ -102,7 +103,8 @@ impl Daemon {
 
     /// Records that the process serves, which ends the trial of a new binary.
     pub fn set_ready(&self) {
-        trial::end(&self.0.program, self.0.role);
+        // The previous binary has another path, so its readiness ends no trial.
+        trial::end(&process::own_program(), self.0.role);
         if self.0.is_allowed {
             // The previous process may have been killed while a binary was arriving.
             temporary::sweep(directory_of(&self.0.program));
@@ -110,9 +112,9 @@ impl Daemon {
         self.0.is_ready.store(true, Relaxed);
     }
 
-    /// Whether an upgrade has told the process to end.
-    pub fn is_restarting(&self) -> bool {
-        self.0.is_restarting.load(Relaxed)
+    /// Waits until an upgrade tells a server to end.
+    pub async fn restarting(&self) {
+        self.0.restarting.wait().await;
     }
 
     /// Replaces the process by its program, with the same arguments. Returns only on failure.
@@ -171,7 +173,7 @@ impl Shared {
         loop {
             let mut progress = self.progress();
             // A retired agent may still run, and must not change the status of its successor's service.
-            if self.is_restarting.load(Relaxed) {
+            if self.restarting.initialized() {
                 return;
             }
             let left = progress
@@ -201,7 +203,7 @@ impl Shared {
             can_restart: self.can_restart,
             instance: self.instance,
             is_ready: self.is_ready.load(Relaxed),
-            is_restarting: self.is_restarting.load(Relaxed),
+            is_restarting: self.restarting.initialized(),
         })
     }
 
@@ -221,7 +223,7 @@ impl Shared {
             None => bail!("{:?} is another binary, and none has arrived", self.program),
         };
         let binary = upload.as_ref().map_or_else(|| self.program.clone(), Upload::path);
-        program::check(&binary, &self.config_file)?;
+        program::check(&binary, &self.paths, &self.config_file)?;
         let announcement = match self.role {
             Role::Server => Some(self.announce_stop(request.may_lose_quorum)?),
             Role::Agent => None,
@@ -230,8 +232,12 @@ impl Shared {
         progress.announcement = announcement;
         drop(upload);
         tracing::info!(sha256 = request.digest, "restarting for an upgrade");
-        self.is_restarting.store(true, Relaxed);
-        kill(nix::unistd::getpid(), Signal::SIGTERM).context("end the process")
+        // The lock on the progress keeps anyone else from setting it.
+        let _ = self.restarting.set(());
+        if self.role == Role::Agent {
+            kill(nix::unistd::getpid(), Signal::SIGTERM).context("make the agent retire")?;
+        }
+        Ok(())
     }
 
     /// Fails unless the quorum survives this server's restart, even if others are being stopped right now.

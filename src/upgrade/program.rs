@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
-use rustix::fs::{Access, MemfdFlags, access, memfd_create};
+use rustix::fs::{Access, MemfdFlags, SealFlags, access, fcntl_add_seals, memfd_create};
 use sha2::{Digest as _, Sha256};
 use skiff_support::{
     Temporary,
@@ -19,12 +19,17 @@ use skiff_support::{
 };
 
 use super::protocol::MAX_BINARY_BYTES;
-use crate::{paths::if_present, process::Process, settings::CONFIG_VARIABLE};
+use crate::{
+    paths::{Paths, if_present},
+    process::Process,
+    settings::CONFIG_VARIABLE,
+};
 
-/// The first argument with which a daemon runs a new binary. The daemon's own arguments follow.
+/// The first argument with which a daemon runs a new binary. The daemon's data directory, its run directory
+/// and its own arguments follow.
 pub const CHECK_COMMAND: &str = "check-start";
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_CHECK_OUTPUT_BYTES: usize = 1024;
+const MAX_CHECK_OUTPUT_BYTES: usize = 1 << 16;
 
 /// Returns the clause that says why skiff must not or cannot replace a program.
 pub fn obstacle(program: &Path, is_allowed: bool) -> Option<&'static str> {
@@ -41,7 +46,7 @@ pub fn obstacle(program: &Path, is_allowed: bool) -> Option<&'static str> {
 }
 
 /// Returns the SHA-256 of a file in hexadecimal digits. It does not use the file's offset.
-pub fn digest_of(file: &File) -> io::Result<String> {
+fn digest_of(file: &File) -> io::Result<String> {
     let mut hasher = Sha256::new();
     let mut buffer = vec![0; 1 << 16];
     let mut offset = 0;
@@ -135,12 +140,18 @@ impl Upload {
 }
 
 /// Fails unless a binary is a release of skiff that runs on this machine, and that understands this process's
-/// arguments and configuration file.
-pub fn check(binary: &Path, config_file: &Path) -> Result<()> {
+/// settings.
+pub fn check(binary: &Path, paths: &Paths, config_file: &Path) -> Result<()> {
     // A pipe would stay open in any process that a foreign program leaves behind.
-    let output = File::from(memfd_create("output", MemfdFlags::CLOEXEC)?);
+    let output = File::from(memfd_create(
+        "output",
+        MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING,
+    )?);
+    output.set_len(MAX_CHECK_OUTPUT_BYTES as u64)?;
+    fcntl_add_seals(&output, SealFlags::GROW)?;
     let mut child = Command::new(binary)
         .arg(CHECK_COMMAND)
+        .args([&paths.data, &paths.run])
         .args(std::env::args_os().skip(1))
         .env(CONFIG_VARIABLE, config_file)
         .stdin(Stdio::null())
@@ -152,10 +163,10 @@ pub fn check(binary: &Path, config_file: &Path) -> Result<()> {
         child.kill()?;
     }
     let status = child.wait()?;
-    let mut bytes = [0; MAX_CHECK_OUTPUT_BYTES];
+    let mut bytes = vec![0; MAX_CHECK_OUTPUT_BYTES];
     let length = output.read_at(&mut bytes, 0)?;
     let text = String::from_utf8_lossy(&bytes[..length]);
-    let line = text.lines().next().unwrap_or_default();
+    let line = text.split(['\n', '\0']).next().unwrap_or_default();
     ensure!(
         !line.contains(CHECK_COMMAND) && (!status.success() || line.starts_with("skiff ")),
         "the new binary is not skiff 0.6.0 or later"
@@ -167,13 +178,19 @@ pub fn check(binary: &Path, config_file: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Renames a binary to `program`, with that file's permissions. Does nothing if the two are the same path.
+/// Renames a binary to `program`, with that file's owner and permissions. Does nothing if the two are the
+/// same path.
 pub fn replace(program: &Path, binary: &Path) -> Result<()> {
     if binary == program {
         return Ok(());
     }
     let rename = || {
-        let mode = if_present(fs::metadata(program))?.map_or(0o755, |found| found.mode() & 0o777);
+        let mut mode = 0o755;
+        if let Some(old) = if_present(fs::metadata(program))? {
+            mode = old.mode() & 0o777;
+            // An ordinary user cannot give a file away.
+            let _ = std::os::unix::fs::chown(binary, Some(old.uid()), Some(old.gid()));
+        }
         fs::set_permissions(binary, Permissions::from_mode(mode))?;
         File::open(binary)?.sync_all()?;
         rename_synced(binary, program)
@@ -244,7 +261,12 @@ mod tests {
     fn another_program_is_refused_whatever_its_exit_code() {
         for program in ["/bin/true", "/bin/false", "/bin/echo", "/etc/passwd"] {
             assert!(
-                check(program.as_ref(), "/dev/null".as_ref()).is_err(),
+                check(
+                    program.as_ref(),
+                    &Paths::new("/d".into(), "/r".into()),
+                    "/dev/null".as_ref()
+                )
+                .is_err(),
                 "{program}"
             );
         }

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 /// The limit on the size of a binary.
 pub const MAX_BINARY_BYTES: u64 = 1 << 30;
+/// Every binary that takes part in upgrades contains this text, because it searches for it. A laptop cannot
+/// run the binary of another architecture to find out.
+pub const MARK: &str = "This binary of skiff takes part in upgrades";
 /// The time after the last `Hold` or `Write` at which a daemon forgets an upgrade.
 pub const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -1,13 +1,16 @@
-//! Puts the previous binary back if a new one does not start.
+//! Runs the previous binary if a new one does not start.
 //!
-//! A *trial* lasts from the restart of a daemon until its successor is ready. Two files beside the program
+//! A *trial* lasts from the restart of a daemon until the new binary is ready. Two files beside the program
 //! record it: a copy of the previous binary, and the count of the new one's starts. The new binary does the
 //! counting, so no process has to outlive the restart, and any supervisor will do.
+//!
+//! The program itself is never put back. The machine's other daemon may run it, and have stored data that the
+//! previous release cannot read.
 
 use std::{
-    fs::{self, File},
+    fs::{File, Permissions},
     io,
-    os::unix::fs::MetadataExt as _,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
 };
 
@@ -16,7 +19,7 @@ use nix::unistd::geteuid;
 use serde::{Deserialize, Serialize};
 use skiff_support::{AtomicFile, versioned::Format};
 
-use super::{Role, program};
+use super::Role;
 use crate::{
     output::error_chain,
     paths::{if_present, remove_stale},
@@ -48,6 +51,18 @@ fn files(program: &Path, role: Role) -> [PathBuf; 2] {
     ["trial", "previous"].map(|kind| program.with_file_name(format!(".{name}.{role}.{kind}")))
 }
 
+/// Returns the program of a daemon that runs `binary`, which is that program or its previous binary.
+pub(super) fn program_of(binary: &Path, role: Role) -> PathBuf {
+    let name = binary.file_name().unwrap_or_default().to_string_lossy();
+    let stem = name
+        .strip_prefix('.')
+        .and_then(|rest| rest.rsplitn(3, '.').nth(2));
+    match stem.map(|stem| binary.with_file_name(stem)) {
+        Some(program) if files(&program, role)[1] == binary => program,
+        _ => binary.to_owned(),
+    }
+}
+
 fn inode_of(file: &Path) -> Result<u64> {
     let (_, inode) = process::inode(file).with_context(|| format!("inspect {file:?}"))?;
     Ok(inode)
@@ -64,7 +79,10 @@ fn save(path: &Path, record: &Record) -> Result<()> {
 /// Begins the trial of the binary `new`, which is the program or is about to be renamed to it.
 pub(super) fn begin(program: &Path, role: Role, running: &Path, new: &Path) -> Result<()> {
     let [record, previous] = files(program, role);
-    let copy = |file: &mut File| io::copy(&mut File::open(running)?, file).map(drop);
+    let copy = |file: &mut File| {
+        io::copy(&mut File::open(running)?, file)?;
+        file.set_permissions(Permissions::from_mode(0o755))
+    };
     let copied = AtomicFile::new(&previous).private().shared().write_with(copy);
     copied.with_context(|| format!("write {previous:?}"))?;
     let inode = inode_of(new)?;
@@ -83,12 +101,13 @@ pub(super) fn end(program: &Path, role: Role) {
 pub fn count_start(role: Role) {
     let program = process::own_program();
     let error = match count(&program, role) {
-        Ok(false) => return,
-        Ok(true) => {
+        Ok(None) => return,
+        Ok(Some(previous)) => {
             eprintln!(
-                "skiff: the new binary has failed to start {MAX_STARTS} times; going back to the previous one"
+                "skiff: this binary has failed to start {MAX_STARTS} times after an upgrade; running the previous one until \
+                 the next upgrade"
             );
-            super::exec(&program)
+            super::exec(&previous)
         }
         Err(error) => error,
     };
@@ -106,33 +125,32 @@ fn is_own(path: &Path) -> Result<bool> {
     Ok(found.is_some_and(|found| found.is_file() && found.uid() == geteuid().as_raw()))
 }
 
-/// Counts a start, and returns whether the previous binary is the program again.
-fn count(program: &Path, role: Role) -> Result<bool> {
+/// Counts a start, and returns the previous binary if that is to run instead.
+fn count(program: &Path, role: Role) -> Result<Option<PathBuf>> {
     let [path, previous] = files(program, role);
     if !is_own(&path)? || !is_own(&previous)? {
-        return Ok(false);
+        return Ok(None);
     }
     let Some(mut record) = FORMAT.read::<Record>(&path)? else {
-        return Ok(false);
+        return Ok(None);
     };
     if record.inode != inode_of(program)? {
         end(program, role);
-        return Ok(false);
+        return Ok(None);
     }
-    if record.starts < MAX_STARTS {
-        record.starts += 1;
-        save(&path, &record)?;
-        return Ok(false);
+    if record.starts >= MAX_STARTS {
+        return Ok(Some(previous));
     }
-    program::replace(program, &previous)?;
-    // A record that stays is void, because the program has another inode now.
-    let _ = fs::remove_file(&path);
-    Ok(true)
+    record.starts += 1;
+    save(&path, &record)?;
+    Ok(None)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::fs;
+
+    use super::{super::program, *};
 
     /// Returns a directory whose program has just been upgraded from `old` to `new`.
     fn upgraded() -> (tempfile::TempDir, PathBuf) {
@@ -146,17 +164,25 @@ mod tests {
     }
 
     fn start(program: &Path, role: Role) -> String {
-        count(program, role).unwrap();
-        fs::read_to_string(program).unwrap()
+        let binary = count(program, role).unwrap().unwrap_or(program.into());
+        assert_eq!(program_of(&binary, role), program);
+        fs::read_to_string(binary).unwrap()
     }
 
     #[test]
     fn a_binary_that_never_gets_ready_gives_way_to_the_previous_one() {
-        let (dir, program) = upgraded();
-        assert_eq!(start(&program, Role::Agent), "new");
+        let (_dir, program) = upgraded();
         let started = [(); 5].map(|()| start(&program, Role::Server));
         assert_eq!(started, ["new", "new", "new", "old", "old"]);
-        assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
+        assert_eq!(start(&program, Role::Agent), "new");
+        begin(
+            &program,
+            Role::Server,
+            &files(&program, Role::Server)[1],
+            &program,
+        )
+        .unwrap();
+        assert_eq!([(); 5].map(|()| start(&program, Role::Server)), started);
     }
 
     #[test]

@@ -12,6 +12,7 @@ use std::{
     collections::BTreeMap,
     fs::DirBuilder,
     os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
@@ -55,16 +56,22 @@ pub fn run(choice: &Choice, args: &UpgradeArgs) -> Result<()> {
     if impact != StopImpact::KeepsQuorum {
         say!("With fewer than three servers, the API is unavailable while one restarts. Pods keep running.");
     }
+    if plan.risks_more_nodes() {
+        say!("A node is down. If this binary is the cause, it will take the next node down too.");
+    }
     if args.dry_run {
         return Ok(());
     }
-    if may_lose_quorum && !args.yes {
+    if (may_lose_quorum || plan.risks_more_nodes()) && !args.yes {
         output::confirm_change("Continue?")?;
     }
+    let backup_dir = backup_dir(args)?;
     runtime
         .block_on(await_programs(&remote, &plan))
         .context(STOPPED)?;
-    back_up(choice, args, encryptor).context("back up the cluster")?;
+    back_up(choice, &backup_dir, encryptor)
+        .context("back up the cluster")
+        .context(STOPPED)?;
     runtime
         .block_on(restart_all(&remote, &plan, &binaries, may_lose_quorum))
         .context(STOPPED)?;
@@ -118,7 +125,7 @@ async fn check(
     let digests = binaries
         .iter()
         .map(|(architecture, binary)| (*architecture, &*binary.digest));
-    let plan = Plan::new(survey::run(&remote).await?, &digests.collect())?;
+    let plan = Plan::new(survey::run(&remote).await?, &digests.collect());
     Ok((remote, health, plan))
 }
 
@@ -152,14 +159,20 @@ async fn await_programs(remote: &Remote, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-/// Saves the objects and keys under a new name, so that a second run keeps the backup of the first. An
-/// upgrade changes no volume.
-fn back_up(choice: &Choice, args: &UpgradeArgs, encryptor: Option<age::Encryptor>) -> Result<()> {
+/// Creates the directory for the backup, and tries it before anyone installs a package.
+fn backup_dir(args: &UpgradeArgs) -> Result<PathBuf> {
     let default = || Some(paths::xdg_dir("XDG_STATE_HOME", ".local/state")?.join("skiff"));
     let dir = args.backup_dir.clone().or_else(default);
     let dir = dir.context("HOME is not set: give --backup-dir")?;
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
-    created.with_context(|| format!("create {dir:?}"))?;
+    let tried = created.and_then(|()| tempfile::tempfile_in(&dir));
+    tried.with_context(|| format!("create a file for the backup in {dir:?}"))?;
+    Ok(dir)
+}
+
+/// Saves the objects and keys under a new name, so that a second run keeps the backup of the first. An
+/// upgrade changes no volume.
+fn back_up(choice: &Choice, dir: &Path, encryptor: Option<age::Encryptor>) -> Result<()> {
     let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ");
     let file = dir.join(format!("before-upgrade-{time}.backup"));
     backup::write(choice, &file, encryptor, true)

@@ -2,7 +2,7 @@
 
 use std::{
     fs::File,
-    io::{self, BufReader, Read},
+    io::{BufReader, Read, Seek as _},
     os::unix::fs::FileExt as _,
     path::Path,
     process::{Command, Stdio},
@@ -10,17 +10,18 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use flate2::read::MultiGzDecoder;
+use regex::bytes::Regex;
+use sha2::{Digest as _, Sha256};
 use skiff_image::tar_reader::{Dialect, Reader};
 
-use crate::upgrade::{digest_of, protocol::MAX_BINARY_BYTES};
+use crate::upgrade::protocol::{MARK, MAX_BINARY_BYTES};
 
 /// The limit on the unpacked size of a package, which also has `skiff-oci` and the manual.
 const MAX_PACKAGE_BYTES: u64 = 2 * MAX_BINARY_BYTES;
 
 /// The binary of the new release for one architecture.
 pub struct Binary {
-    pub file: File,
-    pub size: u64,
+    pub bytes: Vec<u8>,
     pub architecture: &'static str,
     pub digest: String,
 }
@@ -34,48 +35,49 @@ impl Binary {
     fn extract(path: &Path) -> Result<Self> {
         ensure!(path.metadata()?.is_file(), "it is not a regular file");
         let given = File::open(path)?;
-        let file = match head_of::<4>(&given)? {
-            [0x7f, b'E', b'L', b'F', ..] => given,
-            [0x1f, 0x8b, ..] => find_in_tar(MultiGzDecoder::new(given))?,
-            [b'!', b'<', b'a', b'r', ..] => unpack(given, "dpkg-deb", &["--fsys-tarfile", "-"])?,
-            [0xed, 0xab, 0xee, 0xdb, ..] => unpack(given, "rpm2archive", &["--nocompression", "-"])?,
+        let mut magic = [0; 4];
+        given.read_at(&mut magic, 0)?;
+        let mut file = match magic {
+            [0x7f, b'E', b'L', b'F'] => given,
+            [0x1f, 0x8b, ..] => find_in_tar(MultiGzDecoder::new(given))
+                .context("the archive is incomplete or damaged, or no release")?,
+            [b'!', b'<', b'a', b'r'] => unpack(given, "dpkg-deb", &["--fsys-tarfile", "-"])?,
+            [0xed, 0xab, 0xee, 0xdb] => unpack(given, "rpm2archive", &["--nocompression", "-"])?,
             _ => bail!("it is neither a binary for Linux, nor a .tar.gz, .deb or .rpm"),
         };
-        let size = file.metadata()?.len();
         ensure!(
-            size <= MAX_BINARY_BYTES,
+            file.metadata()?.len() <= MAX_BINARY_BYTES,
             "the binary is larger than {MAX_BINARY_BYTES} bytes"
         );
+        let mut bytes = Vec::new();
+        file.rewind()?;
+        file.read_to_end(&mut bytes)?;
+        let header = bytes.first_chunk().context("the binary is truncated")?;
         // Source: elf(5), `EI_CLASS`, `EI_DATA` and `e_machine`.
-        let architecture = match head_of::<20>(&file)? {
+        let architecture = match header[..20] {
             [0x7f, b'E', b'L', b'F', 2, 1, .., 0x3e, 0] => "x86_64",
             [0x7f, b'E', b'L', b'F', 2, 1, .., 0xb7, 0] => "aarch64",
             _ => bail!("the binary is not for x86_64 or aarch64"),
         };
-        ensure!(size >= elf_end(&file)?, "the binary is truncated");
+        ensure!(bytes.len() as u64 >= elf_end(header)?, "the binary is truncated");
+        ensure!(
+            Regex::new(MARK)?.is_match(&bytes),
+            "it is not skiff 0.6.0 or later"
+        );
         Ok(Self {
-            digest: digest_of(&file)?,
-            file,
-            size,
+            digest: hex::encode(Sha256::digest(&bytes)),
+            bytes,
             architecture,
         })
     }
 }
 
-/// Returns the first bytes of a file, with zeros after its end.
-fn head_of<const N: usize>(file: &File) -> io::Result<[u8; N]> {
-    let mut head = [0; N];
-    file.read_at(&mut head, 0)?;
-    Ok(head)
-}
-
 /// Returns the end of the section headers, which are the last part of a binary. An interrupted download may
 /// run well enough to pass a machine's check. Source: elf(5), `e_shoff`, `e_shentsize` and `e_shnum`.
-fn elf_end(file: &File) -> Result<u64> {
-    let head: [u8; 64] = head_of(file)?;
-    let offset = u64::from_le_bytes(head[40..48].try_into()?);
-    let [size, count] = [58, 60].map(|at| u64::from(u16::from_le_bytes([head[at], head[at + 1]])));
-    Ok(offset.saturating_add(size * count).max(head.len() as u64))
+fn elf_end(header: &[u8; 64]) -> Result<u64> {
+    let offset = u64::from_le_bytes(header[40..48].try_into()?);
+    let [size, count] = [58, 60].map(|at| u64::from(u16::from_le_bytes([header[at], header[at + 1]])));
+    Ok(offset.saturating_add(size * count))
 }
 
 /// Finds the binary in the tar archive into which `program` turns a package.
@@ -116,6 +118,8 @@ mod tests {
 
     fn elf(machine: u8) -> Vec<u8> {
         let mut bytes = b"\x7fELF\x02\x01".to_vec();
+        bytes.resize(64, 0);
+        bytes.extend(MARK.as_bytes());
         bytes.resize(128, 0);
         for (at, value) in [(18, machine), (40, 64), (58, 64), (60, 1)] {
             bytes[at] = value;
@@ -164,6 +168,7 @@ mod tests {
     fn another_file_is_refused_with_the_cause() {
         for (content, cause) in [
             (b"<html>Not Found".to_vec(), "neither a binary"),
+            (std::fs::read("/bin/true").unwrap(), "not skiff 0.6.0"),
             (elf(0x28), "not for x86_64"),
             (tarball("skiff-1/bin/skiff-oci", &elf(0x3e)), "no file bin/skiff"),
         ] {

@@ -5,7 +5,6 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use anyhow::{Result, bail};
 use skiff_health::{Health, Reason};
 
 use crate::{output::printable, upgrade::protocol::Status};
@@ -46,8 +45,8 @@ pub enum Observation {
     Answered(Status),
     /// The daemon runs 0.5.0 or an earlier release, which has no operations of an upgrade.
     EarlierRelease,
-    /// The daemon has not answered, for this reason.
-    Silent(String),
+    /// The daemon does not serve, for this reason.
+    Down(String),
 }
 
 /// The way in which the new binary becomes a daemon's program.
@@ -71,6 +70,22 @@ pub struct Step {
     pub delivery: Delivery,
 }
 
+impl Step {
+    fn new(target: Target, status: Status, digest: &str) -> Self {
+        let delivery = match &status.obstacle {
+            _ if status.installed.as_deref() == Some(digest) => Delivery::Installed,
+            Some(obstacle) => Delivery::Await(printable(obstacle)),
+            None => Delivery::Send,
+        };
+        Self {
+            target,
+            status,
+            digest: digest.into(),
+            delivery,
+        }
+    }
+}
+
 /// The daemons that do not run the new binary yet.
 #[derive(Debug, Default, PartialEq)]
 pub struct Plan {
@@ -78,59 +93,50 @@ pub struct Plan {
     /// The daemons that remain after the steps, in order, each with the sentence that tells the user what to
     /// do.
     pub remaining: Vec<(Target, String)>,
+    /// Whether a node is down that the new binary may have broken in an earlier run.
+    has_suspect: bool,
 }
 
 impl Plan {
     /// Plans the upgrade to the binaries with these digests, by architecture.
-    pub fn new(daemons: Vec<(Target, Observation)>, digests: &BTreeMap<&str, &str>) -> Result<Self> {
+    pub fn new(daemons: Vec<(Target, Observation)>, digests: &BTreeMap<&str, &str>) -> Self {
+        let mut plan = Self::default();
         let mut pending = Vec::new();
         for (target, observation) in daemons {
-            let status = match observation {
-                Observation::Answered(status) => status,
-                Observation::EarlierRelease => {
-                    pending.push(Err((
-                        target.clone(),
-                        by_hand(&target, "It runs 0.5.0 or earlier."),
-                    )));
-                    continue;
+            let advice = match observation {
+                Observation::EarlierRelease => by_hand(&target, "It runs 0.5.0 or earlier."),
+                Observation::Down(why) => {
+                    plan.has_suspect = true;
+                    format!(
+                        "It is down ({}): see its log, or remove it if it is gone.",
+                        printable(&why)
+                    )
                 }
-                Observation::Silent(why) => {
-                    let advice = format!("It does not answer: {}. Start it, or delete it.", printable(&why));
-                    pending.push(Err((target, advice)));
-                    continue;
-                }
+                Observation::Answered(status) => match digests.get(status.architecture.as_str()) {
+                    None => format!(
+                        "Give a file for its architecture too, which is {}.",
+                        printable(&status.architecture)
+                    ),
+                    Some(&digest) if status.running == digest => {
+                        if !matches!(target, Target::Node { is_ready: false, .. }) {
+                            continue;
+                        }
+                        plan.has_suspect = true;
+                        "It runs the new binary, and is not ready: see its log.".into()
+                    }
+                    Some(_) if !status.can_restart => by_hand(&target, "It cannot restart itself."),
+                    Some(digest) => {
+                        pending.push(Ok(Step::new(target, status, digest)));
+                        continue;
+                    }
+                },
             };
-            let Some(&digest) = digests.get(status.architecture.as_str()) else {
-                let architecture = printable(&status.architecture);
-                bail!("{target} needs a binary for {architecture}: give a file for each architecture");
-            };
-            if status.running == digest {
-                continue;
-            }
-            if !status.can_restart {
-                pending.push(Err((
-                    target.clone(),
-                    by_hand(&target, "It cannot restart itself."),
-                )));
-                continue;
-            }
-            let delivery = match &status.obstacle {
-                _ if status.installed.as_deref() == Some(digest) => Delivery::Installed,
-                Some(obstacle) => Delivery::Await(printable(obstacle)),
-                None => Delivery::Send,
-            };
-            pending.push(Ok(Step {
-                target,
-                status,
-                digest: digest.into(),
-                delivery,
-            }));
+            pending.push(Err((target, advice)));
         }
         pending.sort_by_key(|next| match next {
             Ok(step) => (step.target.rank(), false),
             Err((target, _)) => (target.rank(), true),
         });
-        let mut plan = Self::default();
         for next in pending {
             match next {
                 Ok(step) if plan.remaining.is_empty() => plan.steps.push(step),
@@ -140,7 +146,12 @@ impl Plan {
                 Err(remaining) => plan.remaining.push(remaining),
             }
         }
-        Ok(plan)
+        plan
+    }
+
+    /// Whether the steps would restart further nodes with a binary that may have broken one.
+    pub fn risks_more_nodes(&self) -> bool {
+        self.has_suspect && self.steps.iter().any(|step| !step.target.is_server())
     }
 
     pub fn is_empty(&self) -> bool {
@@ -252,7 +263,7 @@ mod tests {
             };
             let observation = match random.random_range(0..20) {
                 0 => Observation::EarlierRelease,
-                1 => Observation::Silent("timed out".into()),
+                1 => Observation::Down("timed out".into()),
                 _ => Observation::Answered(status),
             };
             daemons.push((target, observation));
@@ -265,7 +276,7 @@ mod tests {
     fn each_outdated_daemon_is_planned_once_in_order_and_a_second_run_continues() {
         for seed in 0..500 {
             let mut daemons = generated(&mut StdRng::seed_from_u64(seed));
-            let plan = Plan::new(daemons.clone(), &digests()).unwrap();
+            let plan = Plan::new(daemons.clone(), &digests());
             let steps = plan.steps.iter().map(|step| &step.target);
             let order = Vec::from_iter(steps.chain(plan.remaining.iter().map(|(target, _)| target)));
             assert!(order.is_sorted_by_key(|target| target.rank()), "seed {seed}");
@@ -283,30 +294,48 @@ mod tests {
                     running: step.digest.clone(),
                     ..step.status.clone()
                 });
-                let next = Plan::new(daemons.clone(), &digests()).unwrap();
+                let next = Plan::new(daemons.clone(), &digests());
                 assert_eq!(next.steps, plan.steps[index + 1..], "seed {seed}");
                 assert_eq!(next.remaining, plan.remaining, "seed {seed}");
             }
         }
     }
 
-    #[test]
-    fn a_missing_architecture_is_refused_and_a_nodes_text_cannot_control_the_terminal() {
-        let node = Target::Node {
-            name: "pi".into(),
-            is_ready: true,
-        };
+    fn node(is_ready: bool, architecture: &str, running: &str) -> (Target, Observation) {
         let status = Status {
-            architecture: "arm\x1b[2J".into(),
+            architecture: architecture.into(),
+            running: running.into(),
+            can_restart: true,
             ..Status::default()
         };
-        let error = Plan::new(vec![(node, Observation::Answered(status))], &digests()).unwrap_err();
-        assert!(
-            error
-                .to_string()
-                .starts_with("node pi needs a binary for arm [2J"),
-            "{error}"
+        (
+            Target::Node {
+                name: "pi".into(),
+                is_ready,
+            },
+            Observation::Answered(status),
+        )
+    }
+
+    #[test]
+    fn an_odd_node_holds_no_other_up_and_its_text_cannot_control_the_terminal() {
+        let plan = Plan::new(
+            vec![node(true, "arm\x1b[2J", "old"), node(true, "x86_64", "old")],
+            &digests(),
         );
+        assert_eq!(plan.steps.len(), 1);
+        assert!(plan.remaining[0].1.ends_with("which is arm [2J."), "{plan:?}");
+    }
+
+    #[test]
+    fn a_node_that_the_binary_may_have_broken_is_not_done_and_the_next_one_needs_consent() {
+        let outdated = node(true, "x86_64", "old");
+        let down = (outdated.0.clone(), Observation::Down("timed out".into()));
+        for suspect in [node(false, "x86_64", "new"), down] {
+            assert!(!Plan::new(vec![suspect.clone()], &digests()).is_empty());
+            assert!(Plan::new(vec![suspect, outdated.clone()], &digests()).risks_more_nodes());
+        }
+        assert!(!Plan::new(vec![node(false, "x86_64", "old"), outdated], &digests()).risks_more_nodes());
     }
 
     #[test]

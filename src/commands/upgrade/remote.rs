@@ -1,14 +1,15 @@
 //! Sends the operations of an upgrade to the daemons, and waits for their effects. Servers restart meanwhile,
 //! so each request is repeated until its deadline.
 
-use std::{os::unix::fs::FileExt as _, time::Duration};
+use std::time::{Duration, SystemTime};
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::Request;
-use kube::Client;
+use k8s_openapi::api::core::v1::Node;
+use kube::{Api, Client};
 use skiff_control::administration::UPGRADE_PATH;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{
     package::Binary,
@@ -25,10 +26,12 @@ use crate::{
 /// The number of daemons that are asked at once.
 pub const CONCURRENCY: usize = 16;
 /// A part fits into a request, and into a server's time limits on a slow link.
-const PART_BYTES: u64 = 1 << 20;
+const PART_BYTES: usize = 1 << 20;
 const CONCURRENT_PARTS: usize = 4;
 /// It exceeds the time for which a server waits for a node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
+/// The times in a Node have whole seconds.
+const REPORT_RESOLUTION: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval at which the programs are looked at while their owners install them.
 const PROGRAM_INTERVAL: Duration = Duration::from_secs(1);
@@ -92,6 +95,22 @@ impl Remote {
                 Err(RequestError::Unanswered(_)) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
                 answer => return answer,
             }
+        }
+    }
+
+    /// Asks for a daemon's status until it serves, or `limit` has passed.
+    pub async fn ready_status(&self, target: &Target, limit: Duration) -> Result<Status, RequestError> {
+        let deadline = Instant::now() + limit;
+        loop {
+            let left = deadline.saturating_duration_since(Instant::now());
+            let status = self.ask(target, Operation::Status, &[], left).await?;
+            if status.is_ready && !status.is_restarting {
+                return Ok(status);
+            }
+            if left.is_zero() {
+                return Err(RequestError::Unanswered("it is starting or stopping".into()));
+            }
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -169,44 +188,69 @@ impl Remote {
     pub async fn upgrade(&self, step: &Step, binary: &Binary, may_lose_quorum: bool) -> Result<Status> {
         let target = &step.target;
         self.wait_for_health(self.timeout).await?;
+        let last_report = self.last_report(target).await?;
+        let asked = Instant::now();
         // A server and an agent share their program, so an earlier step may have installed it.
         let before = self.ask(target, Operation::Status, &[], self.timeout).await?;
-        if before.installed.as_ref() != Some(&step.digest) && before.running != step.digest {
-            self.upload(target, binary).await?;
+        let is_outdated = before.running != step.digest;
+        if is_outdated && before.installed.as_ref() != Some(&step.digest) {
+            self.upload(target, before.instance, binary).await?;
+        }
+        if last_report.is_some() {
+            sleep_until(asked + REPORT_RESOLUTION).await;
         }
         let restart = Restart {
             digest: step.digest.clone(),
-            size: binary.size,
+            size: binary.bytes.len() as u64,
             may_lose_quorum,
         };
         let status = self.restart(target, before.instance, &restart).await?;
-        if let Target::Node { name, is_ready: true } = target {
-            readiness::wait_for_node(self.client.clone(), name, None, self.timeout).await?;
+        if let (Target::Node { name, .. }, Some(time)) = (target, last_report) {
+            // Another command may have upgraded the agent, and the report may be the new one's.
+            let since = if is_outdated {
+                Some(time + REPORT_RESOLUTION)
+            } else {
+                None
+            };
+            let ready = readiness::wait_for_node(self.client.clone(), name, since, self.timeout).await;
+            ready.map_err(|error| anyhow!(printable(&error_chain(&error))))?;
         }
         Ok(status)
     }
 
-    async fn upload(&self, target: &Target, binary: &Binary) -> Result<()> {
-        let write = |offset: u64| async move {
-            let length = PART_BYTES.min(binary.size - offset);
-            let mut part = vec![0; usize::try_from(length)?];
-            binary
-                .file
-                .read_exact_at(&mut part, offset)
-                .context("read the binary")?;
-            self.ask(target, Operation::Write { offset }, &part, self.timeout)
-                .await?;
-            anyhow::Ok(length)
+    /// Returns the time of the last report of a node that is ready, by the node's own clock. The new agent
+    /// must make a later one.
+    async fn last_report(&self, target: &Target) -> Result<Option<SystemTime>> {
+        let Target::Node { name, .. } = target else {
+            return Ok(None);
         };
-        let offsets = (0..binary.size.div_ceil(PART_BYTES)).map(|number| number * PART_BYTES);
-        let mut parts = stream::iter(offsets)
-            .map(write)
-            .buffer_unordered(CONCURRENT_PARTS);
+        let node = Api::<Node>::all(self.client.clone()).get(name).await?;
+        let mut conditions = node.status.and_then(|it| it.conditions).into_iter().flatten();
+        let ready = conditions.find(|it| it.type_ == "Ready" && it.status == "True");
+        Ok(ready
+            .and_then(|it| it.last_heartbeat_time)
+            .map(|time| time.0.into()))
+    }
+
+    async fn upload(&self, target: &Target, instance: u32, binary: &Binary) -> Result<()> {
+        let write = |(number, part): (usize, _)| async move {
+            let offset = (number * PART_BYTES) as u64;
+            let status = self
+                .ask(target, Operation::Write { offset }, part, self.timeout)
+                .await?;
+            ensure!(
+                status.instance == instance,
+                "it has restarted while the binary was being sent"
+            );
+            Ok(part.len() as u64)
+        };
+        let parts = stream::iter(binary.bytes.chunks(PART_BYTES).enumerate());
+        let mut written = parts.map(write).buffer_unordered(CONCURRENT_PARTS);
         let mut steps = progress::Steps::default();
         let mut sent = 0;
-        while let Some(length) = parts.try_next().await? {
+        while let Some(length) = written.try_next().await? {
             sent += length;
-            steps.show(&format!("sending to {target}"), (sent, binary.size));
+            steps.show(&format!("sending to {target}"), (sent, binary.bytes.len() as u64));
         }
         Ok(())
     }

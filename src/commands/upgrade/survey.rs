@@ -12,7 +12,7 @@ use super::{
     plan::{Observation, Target},
     remote::{CONCURRENCY, Remote, RequestError},
 };
-use crate::{earlier_releases, members, node::readiness::node_is_ready, upgrade::protocol::Operation};
+use crate::{earlier_releases, members, node::readiness::node_is_ready};
 
 /// The time for a daemon to answer. A node needs some to connect again after a server's restart.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -35,11 +35,12 @@ pub async fn run(remote: &Remote) -> Result<Vec<(Target, Observation)>> {
             Target::Node { is_ready: false, .. } => Duration::ZERO,
             _ => ANSWER_TIMEOUT,
         };
-        let observation = match remote.ask(&target, Operation::Status, &[], limit).await {
+        let observation = match remote.ready_status(&target, limit).await {
             Ok(status) => Observation::Answered(status),
             Err(RequestError::EarlierRelease) => Observation::EarlierRelease,
-            Err(RequestError::Unanswered(why)) => Observation::Silent(why),
-            Err(RequestError::Refused(why)) => bail!("ask {target}: {why}"),
+            Err(RequestError::Refused(why)) if target.is_server() => bail!("ask {target}: {why}"),
+            // A single node must not keep the others from their upgrade.
+            Err(RequestError::Refused(why) | RequestError::Unanswered(why)) => Observation::Down(why),
         };
         Ok((target, observation))
     };

@@ -65,6 +65,14 @@ fn has_program(host: &Host, binary: &Path) -> Result<()> {
     )
 }
 
+fn runs(host: &Host, role: Role, binary: &Path) -> Result<()> {
+    for daemon in host.processes_with(role) {
+        let running = fs::metadata(format!("/proc/{}/exe", daemon.pid))?;
+        same(running.len(), binary.metadata()?.len())?;
+    }
+    Ok(())
+}
+
 /// Starts a machine's server and node under a monitor, after joining `first` if that is given.
 fn up(host: &Host, first: Option<&Host>, options: &str) -> Result<()> {
     if let Some(first) = first {
@@ -115,7 +123,7 @@ fn an_announced_stop_keeps_the_others_running(
     laptop: &Host,
 ) -> Result<()> {
     let record = File::open(second.run_dir().join("server.foreground.json"))?;
-    record.lock()?;
+    record.lock_shared()?;
     has(&first.down().fails(1)?, &["this loses the quorum"])?;
     let refusal = laptop.skiff(format!("{upgrade} --timeout 0")).fails(1)?;
     // A child that another test is starting may share the descriptor for a moment.
@@ -135,7 +143,7 @@ fn a_server_that_fails_goes_back(
     let command = start()?;
     eventually("the previous binary", || {
         let log = fs::read_to_string(first.data_dir().join("logs/server.log"))?;
-        has(&log, &["going back to the previous one"])
+        has(&log, &["running the previous one"])
     })?;
     fs::write(&format, readable)?;
     let (code, text) = command.end()?;
@@ -144,7 +152,7 @@ fn a_server_that_fails_goes_back(
         &["the upgrade has stopped", "member 1", "its previous binary"],
     )?;
     same(code, 1)?;
-    has_program(first, &builds.old)
+    runs(first, Role::Server, &builds.old)
 }
 
 fn three_machines_are_upgraded_under_load_and_through_kills(user: User) -> Result<()> {
@@ -159,7 +167,13 @@ fn three_machines_are_upgraded_under_load_and_through_kills(user: User) -> Resul
     // The second server has no node and no supervisor. The third machine accepts no binary.
     let [first, second, closed] = &machines;
     up(first, None, "--allow-upgrades")?;
-    join(second, first, "--allow-upgrades")?;
+    let config = second.home().join("config.yaml");
+    fs::write(&config, "")?;
+    join(
+        second,
+        first,
+        &format!("--allow-upgrades --config {}", config.display()),
+    )?;
     up(closed, Some(first), "")?;
     let notify = second.home().join("notify.sock");
     fs::remove_file(&notify)?;
@@ -221,12 +235,18 @@ fn three_machines_are_upgraded_under_load_and_through_kills(user: User) -> Resul
         command.kill()?;
         kill_at("sending to server")?;
         has_program(second, &builds.old)?;
+        // A start would refuse this value, so the server must not end.
+        fs::write(&config, "cluster-cidr: banana")?;
+        second.install(&builds.new)?;
+        let refusal = laptop.skiff(upgrade.as_str()).fails(1)?;
+        has(&refusal, &["member 2", "would not start here", "banana"])?;
+        fs::write(&config, "")?;
+        second.install(&builds.old)?;
         kill_at("(member 2) runs")?;
         writers.more(5)?;
         // The owner's installation spares the test a second upload.
         first.install(&builds.new)?;
         a_server_that_fails_goes_back(first, &builds, start)?;
-        first.install(&builds.new)?;
         kill_at("(member 1) runs")?;
         kill_at(&format!("node {} runs", first.name()))?;
         has(&laptop.skiff(upgrade.as_str()).succeeds()?, &[DONE])
@@ -238,15 +258,8 @@ fn three_machines_are_upgraded_under_load_and_through_kills(user: User) -> Resul
     ensure!(again.contains(DONE) && !again.contains("Plan"), "{again}");
     for host in &machines {
         has_program(host, &builds.new)?;
-        for daemon in [Role::Server, Role::Agent]
-            .into_iter()
-            .flat_map(|role| host.processes_with(role))
-        {
-            same(
-                fs::metadata(format!("/proc/{}/exe", daemon.pid))?.len(),
-                builds.new.metadata()?.len(),
-            )?;
-        }
+        runs(host, Role::Server, &builds.new)?;
+        runs(host, Role::Agent, &builds.new)?;
         for entry in fs::read_dir(program_dir(host))? {
             let name = entry?.file_name();
             ensure!(!name.to_string_lossy().starts_with(".skiff"), "{name:?} is left");
