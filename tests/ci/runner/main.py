@@ -32,12 +32,16 @@ SCRIPTS = ["tests/oci/crun-suite", "tests/ci/packages", "tests/ci/first-run", "t
 # have on that file.
 AFTER_END_TO_END = "tests/oci/engines"
 NOT_IN_CI = {
+    "variants of end-to-end tests, most root runs, and further seeds": "slow: run ./test --repeats",
     "tests/oci/v2": "needs a guest: run tests/release-checks/vm/all",
     "tests/oci/systemd": "needs a guest: run tests/release-checks/vm/all",
     "tests/oci/labels": "needs a guest: run tests/release-checks/vm/all",
     "tests/oci/runc-suite": "slow: run it by itself",
     "tests/compare": "needs a Kubernetes to compare with: run tests/compare/differential",
 }
+# Without a filter, slow tests try every third of their seeds or kill points (`skiff_test_skip::sample`). The step is
+# odd, because some tests choose their scenario by the parity of the seed.
+SAMPLE_STEP = 3
 CORES = len(os.sched_getaffinity(0))
 # Seconds between two reports of progress.
 PROGRESS_INTERVAL = 60
@@ -47,7 +51,7 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="./test")
     choice = parser.add_mutually_exclusive_group()
     choice.add_argument("--all", action="store_true", help="run everything that CI runs, with the linters")
-    choice.add_argument("--repeats", action="store_true", help="run as root the tests that CI runs only rootless")
+    choice.add_argument("--repeats", action="store_true", help="run the root runs, variants and seeds that CI leaves out")
     parser.add_argument("--serial", action="store_true", help="run one test at a time")
     parser.add_argument("filter", nargs="?", help="run only the Cargo tests whose name contains this")
     return parser.parse_args()
@@ -77,6 +81,8 @@ def job_of(binary: cargo.TestBinary, arguments: argparse.Namespace) -> Job:
         # libtest prints the time of each test only with this unstable option, which the variable unlocks.
         command += [f"--test-threads={threads}", "-Zunstable-options", "--report-time"]
         env["RUSTC_BOOTSTRAP"] = "1"
+        if not (arguments.repeats or arguments.filter):
+            env["SKIFF_SAMPLE"] = str(SAMPLE_STEP)
     if arguments.filter:
         command.append(arguments.filter)
     return Job(binary.name, command, binary.package_dir, env)
@@ -85,7 +91,8 @@ def job_of(binary: cargo.TestBinary, arguments: argparse.Namespace) -> Job:
 def other_jobs(binaries: list[cargo.TestBinary], arguments: argparse.Namespace) -> list[Job]:
     """Returns every job besides the end-to-end tests. The long ones come first, so that none is left running alone."""
     if arguments.repeats:
-        return []
+        # These are all that `job_of` would otherwise tell to sample.
+        return [job_of(binary, arguments) for binary in binaries if binary.name not in {END_TO_END, *OWN_HARNESS}]
     by_length = sorted(binaries, key=lambda binary: (binary.name not in OWN_HARNESS, -binary.path.stat().st_size))
     chosen = [job_of(binary, arguments) for binary in by_length if binary.name != END_TO_END]
     words = [arguments.filter] if arguments.filter else []

@@ -22,7 +22,8 @@ impl Cluster {
 }
 
 /// Applies `change` to the cluster from `start`, kills the controllers after 1, 2, 3 … writes and restarts
-/// them. Asserts that `outcome` always equals that of an undisturbed run, and returns it.
+/// them. Asserts that `outcome` always equals that of an undisturbed run, and returns it. CI tries a
+/// [sample](skiff_test_skip::sample) of the writes.
 pub async fn kill_at_every_write<T: PartialEq + Debug>(
     start: impl AsyncFn() -> Cluster,
     change: impl Fn(&Cluster),
@@ -33,7 +34,7 @@ pub async fn kill_at_every_write<T: PartialEq + Debug>(
     cluster.settle(MINUTE).await;
     let expected = outcome(&cluster);
     cluster.stop().await;
-    for writes in 1..300 {
+    for writes in skiff_test_skip::sample(1..300) {
         let mut cluster = start().await;
         cluster.api.die_after(Some(writes));
         change(&cluster);

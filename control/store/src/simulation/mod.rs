@@ -35,8 +35,8 @@ use crate::{checkpoint::Image, machine::CheckpointStorage, state::State};
 /// Simulated seconds with faults.
 const SECONDS: u64 = 8;
 
-/// Seeds that are run by default.
-const SEEDS: u64 = 1000;
+/// Seeds that are run by default. The release check runs ten times as many.
+const SEEDS: u64 = 300;
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()

@@ -294,7 +294,7 @@ fn no_row_is_destroyed_and_no_pod_starts_on_older_data_unless_the_operator_chose
     let (first, end) = seeds.split_once("..").unwrap();
     let seeds = first.parse::<u64>().unwrap()..end.parse().unwrap();
     let mut counts = BTreeMap::<_, u32>::new();
-    for seed in seeds.clone() {
+    for seed in skiff_test_skip::sample(seeds.clone()) {
         for (event, count) in bad_day(seed, None) {
             *counts.entry(event).or_default() += count;
         }

@@ -1,4 +1,4 @@
-//! Reports skipped tests by name, and the times that tests have measured.
+//! Reports skipped tests by name and the times that tests have measured, and samples the cases of slow tests.
 //!
 //! libtest cannot skip at run time: a test that returns early counts as passed, and its output is hidden.
 //! These functions print past that capture and append to the file `SKIFF_SKIP_LOG`, which `./test` lists when
@@ -38,6 +38,16 @@ pub fn report(test: &str, reason: impl Display) {
         .write_all(line.as_bytes())
         .expect("write to stderr");
     append("SKIFF_SKIP_LOG", &line);
+}
+
+/// Returns the seeds or kill points that a slow test tries: all of them, or every Nth if `SKIFF_SAMPLE` is N.
+/// `./test` and CI sample, and the release check tries all.
+///
+/// # Panics
+/// If that variable is not a positive number.
+pub fn sample<T>(cases: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
+    let parse = |text: String| text.parse().expect("SKIFF_SAMPLE is a positive number");
+    cases.step_by(std::env::var("SKIFF_SAMPLE").map_or(1, parse))
 }
 
 /// Records how long something took, beside its goal. It never fails the test, because tests share the cores:

@@ -90,7 +90,7 @@ fn forget_records(cluster: &Cluster) {
 
 #[tokio::test(start_paused = true)]
 async fn a_namespace_keeps_its_address_and_its_ports_whatever_another_does() {
-    for seed in 0..40 {
+    for seed in skiff_test_skip::sample(0..40) {
         let mut random = StdRng::seed_from_u64(seed);
         let mut cluster = Cluster::new();
         cluster.pool = Some("192.0.2.1-192.0.2.2".parse().unwrap());

@@ -403,7 +403,7 @@ async fn killed_after_any_write_and_started_again_it_ends_in_the_same_state() {
     };
     assert_eq!(expected.0, [("1".into(), 0), ("2".into(), 3)]);
     let mut survived = false;
-    for writes in 1..150 {
+    for writes in skiff_test_skip::sample(1..150) {
         let mut cluster = running(3).await;
         cluster.api.die_after(Some(writes));
         image(&cluster, "web", "v2");
