@@ -63,10 +63,12 @@ class Case:
             self.wait_gone(kind, name)
 
     def wait(self, what: str, condition: Callable[[], T]) -> T:
-        end = time.monotonic() + self.cluster.timeout
+        """Polls ever more slowly, because a dozen scenarios wait at once and most conditions read a whole log."""
+        begun = time.monotonic()
         while not (value := condition()):
-            assert time.monotonic() < end, f"waited for {what}"
-            time.sleep(0.05)
+            waited = time.monotonic() - begun
+            assert waited < self.cluster.timeout, f"waited for {what}"
+            time.sleep(min(0.05 + waited / 10, 0.5))
         return value
 
     def wait_gone(self, kind: str, name: str) -> None:
