@@ -3,9 +3,14 @@
 
 use std::{fs, process::Command};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
+use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
+use kube::{
+    Api,
+    api::{DeleteParams, LogParams, PostParams},
+};
 use serde_json::json;
-use skiff_tests::{Cluster, Disk, DiskKind, User, need, run, shell_pod};
+use skiff_tests::{Cluster, Disk, DiskKind, User, eventually, need, run, shell_pod};
 
 use crate::{has, same};
 
@@ -16,23 +21,31 @@ skiff_tests::cases! {
 pub(super) const FILL: &str = "mkdir d; echo precious >d/f; ln d/f hard; ln -s d/f soft; chown 70:71 . d/f; chmod 4750 d/f; chmod 2770 .";
 pub(super) const DESCRIBE: &str = "stat -c '%n %u:%g %a %h %Y' . d d/f hard; cat soft";
 
-/// Runs a script in the volume of a claim, and returns its output.
+/// Runs a script in the volume of a claim in the kubeconfig's namespace, and returns its output.
 pub(super) fn in_volume(cluster: &Cluster, claim: &str, script: &str) -> Result<String> {
     let mut pod = shell_pod("job", &cluster.image("v1")?, &format!("set -e; cd /v; {script}"));
     pod["spec"]["restartPolicy"] = json!("Never");
     pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]);
     pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
-    skiff_tests::eventually("the service account", || {
-        cluster.kubectl("get sa default").succeeds()
+    let client = cluster.client_that_asks_once()?;
+    let accounts = Api::<ServiceAccount>::default_namespaced(client.clone());
+    let pods = Api::<Pod>::default_namespaced(client);
+    eventually("the service account", || {
+        Ok(cluster.block_on(accounts.get("default"))?)
     })?;
-    cluster
-        .kubectl_with_input("create -f -", pod.to_string())
-        .succeeds()?;
-    skiff_tests::eventually("the script", || {
-        has(&cluster.kubectl("get pod job").succeeds()?, &["Completed"])
+    cluster.block_on(pods.create(&PostParams::default(), &serde_json::from_value(pod)?))?;
+    eventually("the script", || {
+        let status = cluster.block_on(pods.get("job"))?.status.unwrap_or_default();
+        ensure!(status.phase.as_deref() == Some("Succeeded"), "{}", json!(status));
+        Ok(())
     })?;
-    let output = cluster.kubectl("logs job").succeeds();
-    cluster.kubectl("delete pod job").succeeds().and(output)
+    let output = cluster.block_on(pods.logs("job", &LogParams::default()));
+    cluster.block_on(pods.delete("job", &DeleteParams::default()))?;
+    eventually("the pod to be gone", || {
+        ensure!(cluster.block_on(pods.get_opt("job"))?.is_none());
+        Ok(())
+    })?;
+    Ok(output?)
 }
 
 fn a_backup_restores_with_restic_to_a_new_claim_and_on_a_new_machine(user: User) -> Result<()> {
@@ -139,6 +152,6 @@ fn a_backup_restores_with_restic_to_a_new_claim_and_on_a_new_machine(user: User)
     has(&new.skiff("status").succeeds()?, &["restore  unconfirmed"])?;
     has(&new.skiff("why").stdout, &["Control plane: RestoreUnconfirmed"])?;
     new.skiff("server confirm-restore --yes").succeeds()?;
-    skiff_tests::eventually("a backup", || new.skiff("volume backup db").succeeds())?;
+    eventually("a backup", || new.skiff("volume backup db").succeeds())?;
     same(new.skiff("status").succeeds()?.contains("unconfirmed"), false)
 }
