@@ -12,7 +12,7 @@ background_builds=(old_releases build_arm64 rustdoc cargo_install)
 # These checks judge real time, so they wait until those builds have ended.
 timed_checks=(latencies)
 # The other checks run one at a time. The short ones come first.
-checks=("${background_builds[@]}" site build_tests simulation allocations growth root_repeats interruptions latencies fuzz guest_images virtualbox
+checks=("${background_builds[@]}" site build_tests simulation allocations growth repeats interruptions latencies fuzz guest_images virtualbox
     build_amd64 doc_commands volumes growth_on_node runc_suite nfs nested containers resources kernels programs differential conformance quickstart readme
     vagrant_default vagrant_lifecycle vagrant_servers scenario packages image upgrades arm64)
 
@@ -27,7 +27,7 @@ product_commit=$(tests/lib/product-commit)
 prerequisites() {
     case $1 in
         build_* | old_releases | guest_images | site | rustdoc | cargo_install | virtualbox | fuzz) ;;
-        simulation | root_repeats | interruptions | latencies | allocations | growth | quickstart | readme) echo build_tests ;;
+        simulation | repeats | interruptions | latencies | allocations | growth | quickstart | readme) echo build_tests ;;
         programs | differential | kernels | growth_on_node) echo build_tests build_amd64 ;;
         upgrades) echo build_tests build_amd64 old_releases ;;
         packages | arm64) echo build_amd64 build_arm64 ;;
@@ -81,7 +81,7 @@ check_growth() {
     cargo test --locked --package skiff --package skiff-growth --lib
     SKIFF_GROWTH=all cargo test --locked --workspace --no-fail-fast --lib --test growth growth:: -- --nocapture
 }
-check_root_repeats() { with_ci_build -u SKIFF_BIN CI=true ./test --repeats; }
+check_repeats() { with_ci_build -u SKIFF_BIN CI=true ./test --repeats; }
 check_interruptions() { with_ci_build -u SKIFF_BIN CI=true SKIFF_FAULTS=all cargo test --locked --workspace --test e2e faults::commands; }
 check_latencies() { with_ci_build -u SKIFF_BIN tests/bench/latencies; }
 check_fuzz() {

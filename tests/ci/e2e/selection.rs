@@ -1,11 +1,11 @@
-//! The tests that `./test` runs, and those that CI runs twice. `./test --all` runs every function at least
-//! once.
+//! The tests that `./test` runs, those that CI runs twice, and those that it leaves to the release check.
 
 use skiff_tests::Selection;
 
 pub const SELECTION: Selection = Selection {
     features: FEATURES,
     root_differs: ROOT_DIFFERS,
+    variants: VARIANTS,
 };
 
 /// A short test of every feature in `docs/reference/features.md`. Prefer one with a single host, which an
@@ -80,8 +80,8 @@ const FEATURES: &[&str] = &[
     "workloads::statefulset::each_pod_keeps_its_claim_until_it_is_scaled_down",
 ];
 
-/// The tests that differ as root: a root node has no user namespace, sets cgroup limits, mounts on the host
-/// and routes pods' traffic through the host's kernel.
+/// The tests that CI runs as root too, because they differ: a root node has no user namespace, sets cgroup
+/// limits, mounts on the host and routes pods' traffic through the host's kernel.
 const ROOT_DIFFERS: &[&str] = &[
     // These tests concern isolation and the users of containers.
     "pods::images::a_personal_login_serves_the_command_and_pods_only_if_lent",
@@ -107,11 +107,10 @@ const ROOT_DIFFERS: &[&str] = &[
     "pods::network",
     "safety::proxy",
     // These tests concern mounts, volumes and devices.
-    "faults::disk",
     "host_paths",
     "pods::cleanup",
     "pods::configuration::volumes_of_every_kind_are_mounted",
-    "pods::devices",
+    "pods::devices::cdi_devices_are_allocated_without_a_plugin",
     "pods::restart::files_and_logs_outlast_down_and_a_reboot_but_not_their_pod",
     "pods::storage",
     "storage::local",
@@ -129,8 +128,139 @@ const ROOT_DIFFERS: &[&str] = &[
     "lifecycle::a_killed_agent_finds_its_pods_again",
     "lifecycle::up_starts_a_ready_node_and_down_leaves_nothing",
     "lifecycle::what_can_not_work_is_refused_with_the_reason",
-    "pods::many",
-    "pods::saved",
     "upgrade::rolling",
     "upgrade::supervisors",
+];
+
+/// Pairs of a test that CI runs and its variants: slow tests of the same feature with more nodes, another
+/// fault, a further option or a real program. The release check runs the variants, through `./test
+/// --repeats`. The only test of a feature, or of a guard against data loss or a leak, is never a variant.
+const VARIANTS: &[(&str, &[&str])] = &[
+    (
+        "clients::dashboard::the_dashboard_is_guarded_live_and_keeps_markup_as_text",
+        &["clients::dashboard::the_map_shows_gateways_and_the_traffic_of_routes"],
+    ),
+    ("command_line::one_cluster", &["development::first_hour"]),
+    (
+        "development::kind::a_script_for_kind_passes",
+        &["development::kind_addresses", "development::kind_system"],
+    ),
+    (
+        "development::nodes::the_work_of_a_killed_server_moves_to_the_others",
+        &[
+            "members::failover::controllers_and_scheduler_move_with_the_leader",
+            "nodes::partitions_new_addresses_and_dead_nodes_heal",
+        ],
+    ),
+    (
+        "faults::commands::every_command_can_be_interrupted_and_then_repeated_or_purged",
+        &["faults::commands::planted_flaws_are_caught"],
+    ),
+    (
+        "faults::traffic::a_rolling_update_fails_no_request",
+        &[
+            "faults::traffic::a_rolling_update_of_servers_that_end_at_once_fails_no_request",
+            "faults::traffic::ten_thousand_requests_spread_evenly_and_none_fails",
+        ],
+    ),
+    (
+        "images::cluster::a_tag_means_one_digest_on_every_node",
+        &["images::cluster::containers_restart_without_the_tag_and_without_a_server"],
+    ),
+    (
+        "images::sharing::a_peer_stands_in_for_a_registry_that_is_down",
+        &["images::sharing::five_nodes_download_once_although_the_first_is_killed_halfway"],
+    ),
+    (
+        "ingress::acme::only_the_owner_of_a_host_gets_a_certificate_within_its_limits",
+        &["ingress::acme::a_new_leader_completes_a_pending_renewal"],
+    ),
+    (
+        "ingress::gateway::gateways_share_the_nodes_ports_while_their_crds_exist",
+        &["ingress::gateway::a_gateway_keeps_its_pool_address_beside_the_ingress"],
+    ),
+    (
+        "kubectl::node",
+        &["workloads::daemonset::a_drain_evicts_stateful_pods_and_leaves_daemon_pods"],
+    ),
+    ("kubectl::stream", &["kubectl::versions"]),
+    (
+        "members::address",
+        &["members::membership::a_member_that_comes_back_under_another_address_goes_on"],
+    ),
+    (
+        "members::agents::nodes_and_their_streams_go_on_when_the_server_they_joined_is_killed",
+        &["members::agents::a_follower_reaches_a_node_that_is_connected_to_another_follower"],
+    ),
+    (
+        "members::clock::certificates_are_renewed_before_they_end_without_a_restart",
+        &["members::clock::a_clock_that_is_years_ahead_costs_the_others_nothing"],
+    ),
+    (
+        "members::failover::nothing_acknowledged_is_lost_when_the_leader_is_killed",
+        &[
+            "members::failover::a_hanging_leader_is_replaced_and_follows_when_it_wakes",
+            "members::failover::a_leader_that_ends_hands_over",
+        ],
+    ),
+    (
+        "members::membership::a_dead_member_is_replaced_and_a_needed_one_is_not_removed",
+        &["members::membership::members_that_are_removed_while_they_run_end"],
+    ),
+    (
+        "nodes::nat::a_rented_server_and_a_worker_at_home_form_a_cluster",
+        &[
+            "nodes::nat::workers_with_one_address_behind_two_nats_survive_lost_mappings",
+            "nodes::a_node_behind_a_router_and_a_narrow_wire_stays_within_reach",
+        ],
+    ),
+    (
+        "nodes::restart::upgrades_of_two_hosts_fail_no_request",
+        &[
+            "nodes::restart::an_upgrade_of_local_nodes_fails_no_request",
+            "nodes::restart::a_drain_ends_with_the_fifth_one_with_down_or_at_its_timeout",
+            "ingress::front_door",
+        ],
+    ),
+    (
+        "repair::advice::one_node_is_repaired_as_advised",
+        &[
+            "repair::advice::one_server_with_a_worker_is_repaired_as_advised",
+            "repair::advice::three_servers_are_repaired_as_advised",
+        ],
+    ),
+    (
+        "sleep::services_sleep_and_wake",
+        &["sleep::example", "sleep::race"],
+    ),
+    (
+        "storage::cluster_backups::the_volumes_of_workers_are_saved_and_reach_their_pods_again",
+        &["storage::cluster_backups::the_volume_of_a_local_node_comes_back_on_a_node_of_another_name"],
+    ),
+    (
+        "storage::csi::a_driver_is_called_as_by_the_kubelet_through_faults_and_restarts",
+        &["storage::csi::further_capabilities_and_faults_of_drivers_are_handled_as_by_the_kubelet"],
+    ),
+    (
+        "storage::verdict::a_rollback_is_remembered_and_lost_files_are_reported",
+        &["storage::verdict::the_advice_for_a_replaced_disk_works_on_a_single_node"],
+    ),
+    (
+        "upgrade::rolling::skiff_up_upgrades_in_place",
+        &[
+            "upgrade::rolling::three_servers_and_two_nodes_are_upgraded_one_at_a_time",
+            "upgrade::rolling::local_nodes_are_upgraded_in_place",
+        ],
+    ),
+    (
+        "workloads::batch::an_indexed_job_with_a_sidecar_completes_and_expires",
+        &[
+            "workloads::batch::counts_are_exact_when_the_server_is_killed",
+            "workloads::batch::each_pod_runs_once_when_the_agent_is_killed",
+        ],
+    ),
+    (
+        "workloads::quota::a_replication_controller_stays_within_its_quota",
+        &["workloads::quota::creates_and_deletes_through_three_servers_never_exceed_a_quota"],
+    ),
 ];

@@ -12,9 +12,10 @@ pub(crate) const SET_VARIABLE: &str = "SKIFF_TEST_SET";
 pub(crate) enum Set {
     /// A test of every feature, for `./test`.
     Features,
-    /// Every test function, for `./test --all`.
+    /// Every run that repeats no other, for `./test --all`.
     Ci,
-    /// The root runs that take the same path as their rootless ones, for `./test --repeats`.
+    /// The variants, and the root runs that take the same path as their rootless ones, for `./test
+    /// --repeats`.
     Repeats,
     /// The default, so that a filter finds any run.
     Everything,
@@ -29,6 +30,10 @@ pub(crate) enum SelectionError {
     StaleEntry(&'static str),
     #[error("the selection has no test of {0} among its features")]
     UncoveredModule(&'static str),
+    #[error(
+        "CI must run {0}, because it is a feature's test or has variants, but the selection lists a variant in it"
+    )]
+    NeededInCi(&'static str),
 }
 
 impl FromStr for Set {
@@ -53,13 +58,15 @@ pub struct Selection {
     pub features: &'static [&'static str],
     /// The tests that CI runs as root too, because root takes another path through skiff.
     pub root_differs: &'static [&'static str],
+    /// Pairs of a test that CI runs and its variants, which CI leaves to the release check.
+    pub variants: &'static [(&'static str, &'static [&'static str])],
 }
 
 impl Selection {
     /// Whether a set includes a run.
     pub(crate) fn includes(&self, set: Set, run: Run) -> bool {
         let is_in = |list: &[&str]| list.iter().any(|entry| names(entry, run));
-        let is_repeat = run.is_second_run() && !is_in(self.root_differs);
+        let is_repeat = self.is_variant(run) || (run.is_second_run() && !is_in(self.root_differs));
         match set {
             Set::Features => is_in(self.features) && !run.is_second_run(),
             Set::Ci => !is_repeat,
@@ -68,11 +75,27 @@ impl Selection {
         }
     }
 
-    /// Checks that no entry was left behind by a rename, and that `./test` covers every top-level module.
+    fn is_variant(&self, run: Run) -> bool {
+        self.variant_entries().any(|entry| names(entry, run))
+    }
+
+    fn variant_entries(&self) -> impl Iterator<Item = &'static &'static str> {
+        self.variants.iter().flat_map(|(_, variants)| *variants)
+    }
+
+    /// Checks that no entry was left behind by a rename, that CI runs the features' tests and those with
+    /// variants, and that `./test` covers every top-level module.
     pub(crate) fn check(&self, runs: &[Run]) -> Result<(), SelectionError> {
-        for entry in self.features {
+        let originals = self.variants.iter().map(|(original, _)| original);
+        let needed = self.features.iter().chain(originals);
+        for entry in needed.clone().chain(self.variant_entries()) {
             if !runs.iter().any(|run| names(entry, *run)) {
                 return Err(SelectionError::StaleEntry(entry));
+            }
+        }
+        for entry in needed {
+            if runs.iter().any(|run| names(entry, *run) && self.is_variant(*run)) {
+                return Err(SelectionError::NeededInCi(entry));
             }
         }
         for entry in self.root_differs {
@@ -117,13 +140,20 @@ mod tests {
         }
     }
 
+    const LIMITS: &str = "selection::tests::pods::limits";
+    const LOGS: &str = "selection::tests::pods::limits_of_logs";
     const SELECTION: Selection = Selection {
-        features: &["selection::tests::pods::limits"],
-        root_differs: &["selection::tests::pods::limits"],
+        features: &[LIMITS],
+        root_differs: &[LIMITS],
+        variants: &[],
     };
 
     fn chosen(set: Set) -> BTreeSet<String> {
-        let runs = Run::all().into_iter().filter(|run| SELECTION.includes(set, *run));
+        chosen_by(SELECTION, set)
+    }
+
+    fn chosen_by(selection: Selection, set: Set) -> BTreeSet<String> {
+        let runs = Run::all().into_iter().filter(|run| selection.includes(set, *run));
         runs.map(|run| run.name().replace("selection::tests::pods::", ""))
             .collect()
     }
@@ -138,11 +168,52 @@ mod tests {
     }
 
     #[test]
+    fn every_run_of_a_variant_moves_from_ci_to_the_repeats() {
+        let selection = Selection {
+            root_differs: &["selection"],
+            variants: &[(LIMITS, &[LOGS])],
+            ..SELECTION
+        };
+        assert_eq!(selection.check(&Run::all()), Ok(()));
+        let repeats = chosen_by(selection, Set::Repeats);
+        assert_eq!(
+            Vec::from_iter(&repeats),
+            ["as_an_ordinary_user::limits_of_logs", "as_root::limits_of_logs"]
+        );
+        assert_eq!(chosen_by(selection, Set::Ci), &chosen(Set::Everything) - &repeats);
+    }
+
+    #[test]
+    fn a_variant_needs_a_test_that_stays_in_ci_and_is_no_features_test() {
+        let check = |variants| {
+            Selection {
+                variants,
+                ..SELECTION
+            }
+            .check(&Run::all())
+        };
+        assert_eq!(check(&[(LOGS, &[LOGS])]), Err(SelectionError::NeededInCi(LOGS)));
+        assert_eq!(
+            check(&[(LOGS, &[LIMITS])]),
+            Err(SelectionError::NeededInCi(LIMITS))
+        );
+        assert_eq!(
+            check(&[("gone", &[LOGS])]),
+            Err(SelectionError::StaleEntry("gone"))
+        );
+        assert_eq!(
+            check(&[(LIMITS, &["gone"])]),
+            Err(SelectionError::StaleEntry("gone"))
+        );
+    }
+
+    #[test]
     fn stale_entries_and_uncovered_modules_are_refused() {
         let check = |features, root_differs| {
             Selection {
                 features,
                 root_differs,
+                variants: &[],
             }
             .check(&Run::all())
         };

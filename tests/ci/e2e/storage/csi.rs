@@ -13,8 +13,14 @@ use crate::same;
 
 skiff_tests::cases! {
     root: block_volumes_work_and_a_purge_spares_a_volume_that_stays_mounted;
-    ordinary: a_driver_is_called_as_by_the_kubelet_through_faults_and_restarts;
+    ordinary: a_driver_is_called_as_by_the_kubelet_through_faults_and_restarts,
+        further_capabilities_and_faults_of_drivers_are_handled_as_by_the_kubelet;
 }
+
+/// The scenarios that CI runs rootless: the life of a volume, and those in which its data or a token is at
+/// risk.
+const MAIN_SCENARIOS: &str =
+    "lifecycle|expansion$|timeouts|mount_left|out_of_service|tokens_in_secrets|left_running";
 
 /// Runs scenarios in a new cluster. Returns it, and the directory of the driver that `left_running` leaves.
 fn run_scenarios(user: User, selection: &str) -> Result<(Cluster, PathBuf)> {
@@ -68,7 +74,7 @@ fn purge_keeps_the_data(cluster: &Cluster, driver: &Path) -> Result<()> {
 }
 
 fn a_driver_is_called_as_by_the_kubelet_through_faults_and_restarts(user: User) -> Result<()> {
-    let (cluster, driver) = run_scenarios(user, "(?!block)")?;
+    let (cluster, driver) = run_scenarios(user, MAIN_SCENARIOS)?;
     cluster.down().succeeds()?;
     ensure!(
         !driver.join("state/user").exists(),
@@ -80,6 +86,10 @@ fn a_driver_is_called_as_by_the_kubelet_through_faults_and_restarts(user: User) 
         same(read.succeeds()?.as_str(), "kept\n")
     })?;
     purge_keeps_the_data(&cluster, &driver)
+}
+
+fn further_capabilities_and_faults_of_drivers_are_handled_as_by_the_kubelet(user: User) -> Result<()> {
+    run_scenarios(user, &format!("(?!block|{MAIN_SCENARIOS})")).map(drop)
 }
 
 fn block_volumes_work_and_a_purge_spares_a_volume_that_stays_mounted(user: User) -> Result<()> {

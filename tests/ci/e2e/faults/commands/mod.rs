@@ -36,7 +36,7 @@ skiff_tests::cases! {
 
 const HOSTS: usize = 2;
 /// How many of the slow rows the default sample has.
-const SLOW_ROWS: usize = 3;
+const SLOW_ROWS: usize = 1;
 
 /// The operations of a row that are failed.
 #[derive(Clone, Copy, PartialEq)]
