@@ -142,10 +142,6 @@ const VARIANTS: &[(&str, &[&str])] = &[
     ),
     ("command_line::one_cluster", &["development::first_hour"]),
     (
-        "development::kind::a_script_for_kind_passes",
-        &["development::kind_addresses", "development::kind_system"],
-    ),
-    (
         "development::nodes::the_work_of_a_killed_server_moves_to_the_others",
         &[
             "members::failover::controllers_and_scheduler_move_with_the_leader",
