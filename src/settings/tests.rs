@@ -228,7 +228,7 @@ fn samples() -> [&'static str; 2] {
          --eviction-pressure-transition-period=1500ms --drain-timeout=0s --insecure-registry=r.test --registry-mirror=*=m.test \
          --registry-service=ops/* --private-registry=/r --resolv-conf=/n --ingress-address=127.0.0.3 --ingress-http-port=3 --ingress-https-port=4 \
          --ingress-trusted-proxy=10.5.0.1 --ingress-proxy-protocol --ingress-response-timeout=24h --ingress-access-log --kubelet-port=off \
-         --kubelet-address=127.0.0.4 --cdi-dir=/d --device-share=a.test/gpu=0",
+         --kubelet-address=127.0.0.4 --allow-upgrades --cdi-dir=/d --device-share=a.test/gpu=0",
         "--oidc-issuer-url=https://id.test --oidc-client-id=c --oidc-username-claim=email --oidc-username-prefix=- \
          --oidc-groups-claim=g --oidc-groups-prefix=p: --oidc-required-claim=a=b,c --oidc-ca-file=/c --oidc-signing-algs=ES256 \
          --service-account-issuer=b --service-account-issuer=https://a.test/x,y --service-account-jwks-uri=https://a.test/k \

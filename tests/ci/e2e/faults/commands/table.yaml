@@ -452,3 +452,5 @@ without-a-row:
   - skiff switch
   Its state belongs to a container engine, and `crashes` in the kernel tests of the runtime kills it and runs it twice:
   - skiff oci
+  It needs a second binary and several machines, and `upgrade::command` kills it at each step:
+  - skiff upgrade
