@@ -199,11 +199,11 @@ impl Plan {
 
 fn by_hand(target: &Target, reason: &str) -> String {
     let restart = if target.is_server() {
-        "restart its server, and wait until `skiff server list` shows it online"
+        "restart its server. Then wait until `skiff server list` shows it online"
     } else {
         "restart its agent"
     };
-    format!("{reason} Install the new release there, {restart}.")
+    format!("{reason} Install the new release there, and {restart}.")
 }
 
 /// Returns the reason why no daemon may restart now, which is that a server does not work. Other findings do
