@@ -37,6 +37,7 @@ mod metrics;
 pub mod netns;
 mod owners;
 pub mod parking;
+pub mod percentile;
 mod port;
 mod predial;
 mod pump;

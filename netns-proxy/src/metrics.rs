@@ -3,11 +3,17 @@
 
 use std::{
     net::SocketAddr,
-    sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed},
+    sync::atomic::{
+        AtomicI64, AtomicU32, AtomicU64,
+        Ordering::{Acquire, Relaxed, Release},
+    },
     time::Duration,
 };
 
-use crate::exposition::{Exposition, HistogramSample, Labels};
+use crate::{
+    exposition::{Exposition, HistogramSample, Labels},
+    percentile::{Bucket, percentile},
+};
 
 /// Upper bounds of the connect time buckets, from a connect on this node (some 20 µs) to a few timeouts.
 const BOUNDS: [f64; 16] = [
@@ -20,6 +26,9 @@ const BOUNDS: [f64; 16] = [
 pub(crate) struct Histogram {
     /// One count per bound, and one for slower connects.
     counts: [AtomicU64; BOUNDS.len() + 1],
+    /// The extremes of each bucket in microseconds. The shortest is inverted, so that both start at 0.
+    inverted_shortest: [AtomicU32; BOUNDS.len() + 1],
+    longest: [AtomicU32; BOUNDS.len() + 1],
     total_micros: AtomicU64,
 }
 
@@ -27,31 +36,26 @@ impl Histogram {
     pub fn observe(&self, time: Duration) {
         let seconds = time.as_secs_f64();
         let bucket = BOUNDS.partition_point(|bound| *bound < seconds);
-        self.counts[bucket].fetch_add(1, Relaxed);
+        let Bucket {
+            shortest, longest, ..
+        } = time.into();
+        self.inverted_shortest[bucket].fetch_max(!shortest, Relaxed);
+        self.longest[bucket].fetch_max(longest, Relaxed);
+        // A reader that sees the count also sees the extremes.
+        self.counts[bucket].fetch_add(1, Release);
         // Saturates after 584 542 years.
         self.total_micros
             .fetch_add(u64::try_from(time.as_micros()).unwrap_or(u64::MAX), Relaxed);
     }
 
-    /// Returns the `share` quantile of connect times, at bucket resolution; `None` without connects.
-    fn quantile(&self, share: f64) -> Option<Duration> {
-        let counts: Vec<u64> = self.counts.iter().map(|count| count.load(Relaxed)).collect();
-        let all: u64 = counts.iter().sum();
-        if all == 0 {
-            return None;
-        }
-        let wanted = (all as f64 * share).ceil() as u64;
-        let mut below = 0;
-        for (bucket, &count) in counts.iter().enumerate() {
-            if below + count >= wanted && count > 0 {
-                let low = bucket.checked_sub(1).map_or(0.0, |bucket| BOUNDS[bucket]);
-                let high = BOUNDS.get(bucket).copied().unwrap_or(low);
-                let within = (wanted - below) as f64 / count as f64;
-                return Some(Duration::from_secs_f64(low + (high - low) * within));
-            }
-            below += count;
-        }
-        None
+    /// Returns a percentile of the connect times, or `None` without connects.
+    fn percentile(&self, percent: u64) -> Option<Duration> {
+        let buckets: [Bucket; BOUNDS.len() + 1] = std::array::from_fn(|index| Bucket {
+            count: self.counts[index].load(Acquire),
+            shortest: !self.inverted_shortest[index].load(Relaxed),
+            longest: self.longest[index].load(Relaxed),
+        });
+        percentile(&buckets, percent).map(Duration::from_micros)
     }
 }
 
@@ -145,8 +149,8 @@ impl PortMetrics {
             retries: get(&self.retries),
             received: get(&self.received),
             sent: get(&self.sent),
-            connect_p50: self.connect.quantile(0.5),
-            connect_p99: self.connect.quantile(0.99),
+            connect_p50: self.connect.percentile(50),
+            connect_p99: self.connect.percentile(99),
             histogram: (buckets, get(&self.connect.total_micros) as f64 / 1e6),
             ..PortReport::default()
         }
@@ -240,28 +244,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantiles_lie_in_the_bucket_that_holds_them() {
+    fn percentiles_are_times_that_connects_took() {
         let histogram = Histogram::default();
-        assert_eq!(histogram.quantile(0.5), None);
+        assert_eq!(histogram.percentile(50), None);
         for _ in 0..98 {
             histogram.observe(Duration::from_micros(30));
         }
         histogram.observe(Duration::from_millis(700));
         histogram.observe(Duration::from_secs(10));
-        let median = histogram.quantile(0.5).unwrap();
-        assert!(
-            median > Duration::from_micros(20) && median <= Duration::from_micros(50),
-            "{median:?}"
-        );
-        let most = histogram.quantile(0.99).unwrap();
-        assert!(
-            most > Duration::from_millis(500) && most <= Duration::from_secs(1),
-            "{most:?}"
-        );
-        assert_eq!(
-            histogram.quantile(1.0),
-            Some(Duration::from_secs(3)),
-            "beyond the last bound"
-        );
+        let micros = [50, 99, 100].map(|percent| histogram.percentile(percent).unwrap().as_micros());
+        assert_eq!(micros, [30, 700_000, 10_000_000]);
     }
 }

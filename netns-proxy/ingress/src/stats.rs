@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use http::StatusCode;
 use parking_lot::Mutex;
+use skiff_netns_proxy::percentile::{Bucket, percentile};
 
 use crate::fault::ReportedFaults;
 
@@ -18,6 +19,8 @@ const WINDOW: Duration = Duration::from_secs(15);
 
 /// A count per bound, and one for slower requests.
 type Buckets = [u64; BOUNDS.len() + 1];
+/// The latencies of one [`WINDOW`].
+type Window = [Bucket; BOUNDS.len() + 1];
 
 #[derive(Default)]
 pub(crate) struct RouteStats(Mutex<Counters>);
@@ -39,7 +42,7 @@ pub(crate) struct Counters {
     pub latency_sum: Duration,
     window_start: Option<Instant>,
     /// The current window, then the previous one.
-    recent: [Buckets; 2],
+    recent: [Window; 2],
     recent_errors: [u64; 2],
 }
 
@@ -64,7 +67,7 @@ impl Counters {
         self.latency[bucket] += 1;
         self.latency_sum += latency;
         self.rotate(now);
-        self.recent[0][bucket] += 1;
+        self.recent[0][bucket] = self.recent[0][bucket].merge(latency.into());
     }
 
     pub fn record_error(&mut self, now: Instant) {
@@ -87,7 +90,7 @@ impl Counters {
     }
 
     pub fn recent_responses(&self) -> u64 {
-        self.recent.as_flattened().iter().sum()
+        self.recent.as_flattened().iter().map(|bucket| bucket.count).sum()
     }
 
     pub fn recent_errors(&self) -> u64 {
@@ -103,7 +106,7 @@ impl Counters {
             self.recent_errors = [0; 2];
         } else if age >= WINDOW {
             *start += WINDOW;
-            self.recent = [Buckets::default(), self.recent[0]];
+            self.recent = [Window::default(), self.recent[0]];
             self.recent_errors = [0, self.recent_errors[0]];
         }
     }
@@ -112,25 +115,11 @@ impl Counters {
         self.responses.iter().sum::<u64>() + self.cancelled
     }
 
-    /// Returns a percentile of recent latencies in microseconds, interpolated within its bucket.
+    /// Returns a percentile of recent latencies in microseconds.
     pub fn percentile(&self, percent: u64) -> Option<u64> {
-        let counts = || {
-            self.recent[0]
-                .iter()
-                .zip(&self.recent[1])
-                .map(|(new, old)| new + old)
-        };
-        let mut rank = (counts().sum::<u64>() * percent).div_ceil(100).max(1);
-        let mut low = 0;
-        for (bucket, count) in counts().enumerate() {
-            let high = BOUNDS.get(bucket).copied().unwrap_or(low);
-            if rank <= count {
-                return Some(low + (high - low) * rank / count);
-            }
-            rank -= count;
-            low = high;
-        }
-        None
+        let [current, previous] = &self.recent;
+        let both: Window = std::array::from_fn(|index| current[index].merge(previous[index]));
+        percentile(&both, percent)
     }
 }
 
@@ -161,9 +150,9 @@ mod tests {
         (0..9).for_each(|_| record(start + WINDOW, 2));
 
         let both = stats.snapshot(start + WINDOW);
-        assert!((1_000..=2_500).contains(&both.percentile(50).unwrap()));
-        assert_eq!(both.percentile(99), Some(1_000_000));
-        assert_eq!(stats.snapshot(start + 2 * WINDOW).percentile(99), Some(2_500));
+        assert_eq!(both.percentile(50), Some(2_000));
+        assert_eq!(both.percentile(99), Some(900_000));
+        assert_eq!(stats.snapshot(start + 2 * WINDOW).percentile(99), Some(2_000));
         let quiet = stats.snapshot(start + 3 * WINDOW);
         assert_eq!((quiet.percentile(99), quiet.requests()), (None, 10));
     }
