@@ -65,16 +65,19 @@ pub fn run(choice: &Choice, args: &UpgradeArgs) -> Result<()> {
     if (may_lose_quorum || plan.risks_more_nodes()) && !args.yes {
         output::confirm_change("Continue?")?;
     }
-    let backup_dir = backup_dir(args)?;
-    runtime
-        .block_on(await_programs(&remote, &plan))
-        .context(STOPPED)?;
-    back_up(choice, &backup_dir, encryptor)
-        .context("back up the cluster")
-        .context(STOPPED)?;
-    runtime
-        .block_on(restart_all(&remote, &plan, &binaries, may_lose_quorum))
-        .context(STOPPED)?;
+    // Without a restart there is nothing to back up for, and a server of 0.5.0 serves no backup.
+    if !plan.steps.is_empty() {
+        let backup_dir = backup_dir(args)?;
+        runtime
+            .block_on(await_programs(&remote, &plan))
+            .context(STOPPED)?;
+        back_up(choice, &backup_dir, encryptor)
+            .context("back up the cluster")
+            .context(STOPPED)?;
+        runtime
+            .block_on(restart_all(&remote, &plan, &binaries, may_lose_quorum))
+            .context(STOPPED)?;
+    }
     if !plan.remaining.is_empty() {
         say!("These steps remain, in this order:");
         for sentence in plan.remaining_sentences() {

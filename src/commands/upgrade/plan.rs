@@ -93,8 +93,8 @@ pub struct Plan {
     /// The daemons that remain after the steps, in order, each with the sentence that tells the user what to
     /// do.
     pub remaining: Vec<(Target, String)>,
-    /// Whether a node is down that the new binary may have broken in an earlier run.
-    has_suspect: bool,
+    /// Whether a server or a node is down. The new binary may have broken it in an earlier run.
+    has_failed_daemon: bool,
 }
 
 impl Plan {
@@ -106,7 +106,7 @@ impl Plan {
             let advice = match observation {
                 Observation::EarlierRelease => by_hand(&target, "It runs 0.5.0 or earlier."),
                 Observation::Down(why) => {
-                    plan.has_suspect = true;
+                    plan.has_failed_daemon = true;
                     format!(
                         "It is down ({}): see its log, or remove it if it is gone.",
                         printable(&why)
@@ -121,7 +121,7 @@ impl Plan {
                         if !matches!(target, Target::Node { is_ready: false, .. }) {
                             continue;
                         }
-                        plan.has_suspect = true;
+                        plan.has_failed_daemon = true;
                         "It runs the new binary, and is not ready: see its log.".into()
                     }
                     Some(_) if !status.can_restart => by_hand(&target, "It cannot restart itself."),
@@ -151,7 +151,7 @@ impl Plan {
 
     /// Whether the steps would restart further nodes with a binary that may have broken one.
     pub fn risks_more_nodes(&self) -> bool {
-        self.has_suspect && self.steps.iter().any(|step| !step.target.is_server())
+        self.has_failed_daemon && self.steps.iter().any(|step| !step.target.is_server())
     }
 
     pub fn is_empty(&self) -> bool {
@@ -176,7 +176,9 @@ impl Plan {
                 ));
             }
         }
-        sentences.push("Back up the objects and keys.".into());
+        if !self.steps.is_empty() {
+            sentences.push("Back up the objects and keys.".into());
+        }
         for step in &self.steps {
             let target = &step.target;
             let version = printable(&step.status.version);
@@ -331,9 +333,9 @@ mod tests {
     fn a_node_that_the_binary_may_have_broken_is_not_done_and_the_next_one_needs_consent() {
         let outdated = node(true, "x86_64", "old");
         let down = (outdated.0.clone(), Observation::Down("timed out".into()));
-        for suspect in [node(false, "x86_64", "new"), down] {
-            assert!(!Plan::new(vec![suspect.clone()], &digests()).is_empty());
-            assert!(Plan::new(vec![suspect, outdated.clone()], &digests()).risks_more_nodes());
+        for failed in [node(false, "x86_64", "new"), down] {
+            assert!(!Plan::new(vec![failed.clone()], &digests()).is_empty());
+            assert!(Plan::new(vec![failed, outdated.clone()], &digests()).risks_more_nodes());
         }
         assert!(!Plan::new(vec![node(false, "x86_64", "old"), outdated], &digests()).risks_more_nodes());
     }

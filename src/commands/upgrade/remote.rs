@@ -224,7 +224,17 @@ impl Remote {
         let Target::Node { name, .. } = target else {
             return Ok(None);
         };
-        let node = Api::<Node>::all(self.client.clone()).get(name).await?;
+        let deadline = Instant::now() + self.timeout;
+        let node = loop {
+            match Api::<Node>::all(self.client.clone()).get(name).await {
+                Ok(node) => break node,
+                Err(kube::Error::Api(status)) if matches!(status.code, 401 | 403 | 404) => {
+                    bail!(printable(&status.message))
+                }
+                Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                Err(error) => return Err(error).context("read its Node"),
+            }
+        };
         let mut conditions = node.status.and_then(|it| it.conditions).into_iter().flatten();
         let ready = conditions.find(|it| it.type_ == "Ready" && it.status == "True");
         Ok(ready
