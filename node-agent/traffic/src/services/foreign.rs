@@ -20,6 +20,7 @@ use k8s_openapi::api::core::v1::Service;
 use skiff_netns_proxy::Protocol;
 use skiff_pod_network::{HostForward, PodAddress, Redirect};
 use skiff_support::chain;
+use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
 use super::{
@@ -153,6 +154,7 @@ pub(super) async fn forward(context: Arc<Context>, table: Arc<Table>) {
     let mut nodes = context.nodes.subscribe();
     let mut ranges = network.range_changes();
     let mut installed = None;
+    let mut renewal = Instant::now() + RENEW_INTERVAL;
     loop {
         let known = frontends.borrow_and_update().clone();
         let wanted = known.and_then(|known| {
@@ -166,6 +168,7 @@ pub(super) async fn forward(context: Arc<Context>, table: Arc<Table>) {
         let mut must_renew = wanted.as_ref().is_some_and(|wanted| !wanted.is_empty());
         if let Some(wanted) = wanted.filter(|wanted| installed.as_ref() != Some(wanted)) {
             installed = Some(wanted.clone());
+            renewal = Instant::now() + RENEW_INTERVAL;
             if let Err(error) = network.set_host_forwards(wanted).await {
                 warn!(
                     error = chain(&error),
@@ -179,7 +182,7 @@ pub(super) async fn forward(context: Arc<Context>, table: Arc<Table>) {
             Ok(()) = frontends.changed() => {}
             Ok(()) = nodes.changed() => {}
             Ok(()) = ranges.changed() => {}
-            () = tokio::time::sleep(RENEW_INTERVAL), if must_renew => installed = None,
+            () = sleep_until(renewal), if must_renew => installed = None,
         }
     }
 }
