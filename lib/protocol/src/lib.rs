@@ -10,6 +10,7 @@ pub mod gateway;
 pub mod image;
 pub mod ingress;
 pub mod kubelet;
+pub mod messages;
 pub mod names;
 pub mod placement;
 pub mod pod_resources;

@@ -5,6 +5,7 @@ use std::{io, path::PathBuf, sync::Arc, time::Duration};
 use k8s_openapi::api::core::v1::Pod;
 use skiff_pod_network::PodAddress;
 use skiff_pod_spec::pod::{self, uid};
+use skiff_protocol::messages::StartFailure;
 use skiff_runtime::supervisor;
 use skiff_support::{Backoff, chain};
 use skiff_tasks::offload::{blocking, on_path};
@@ -29,8 +30,8 @@ pub(crate) enum SandboxError {
     /// Other IDs would need ID-mapped mounts of the pod's images and volumes, which only the host's root can
     /// create.
     #[error(
-        "a rootless node cannot give a pod its own user namespace; remove hostUsers: false to share that of the \
-         node's other pods, or {USE_A_ROOT_NODE}"
+        "{}; remove hostUsers: false to share that of the node's other pods, or {USE_A_ROOT_NODE}",
+        StartFailure::UserNamespaceNeedsRoot
     )]
     RootlessOwnUsers,
     #[error("start the supervisor")]

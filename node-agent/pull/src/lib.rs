@@ -25,6 +25,7 @@ use skiff_pod_spec::{NodeDirs, pod};
 use skiff_protocol::{
     events::Severity,
     image::{Resolution, repository},
+    messages::StartFailure,
 };
 use skiff_support::chain;
 use skiff_tasks::offload::{on_host_path, on_path};
@@ -45,6 +46,9 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a restart waits for the cluster to resolve its image. A restart must not depend on the control
 /// plane.
 const RESTART_RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often, and for how long, the servers are asked about an image that has started without their answer.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
+const CONFIRM_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long a container waits for a registry when an image of this node could run at once.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -149,7 +153,8 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
             Resolution::Removed if is_restart => Resolution::Unknown,
             other => other,
         });
-    let is_current = matches!((&found, &resolution), (Some(image), Ok(Resolution::Found { id, digest, .. })) if image.id == *id || image.has_digest(digest));
+    let is_current =
+        matches!((&found, &resolution), (Some(image), Ok(resolution)) if resolves_to(resolution, image));
     let mut local = found
         .as_ref()
         .map_or(Local::Absent, |image| match image.origin(&full_name) {
@@ -225,11 +230,14 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
                     format!("Image \"{name}\" was imported on this node, and differs from the cluster's"),
                 );
             } else if plan == Plan::Unconfirmed {
-                event(
-                    Severity::Warning,
-                    "ImageNotResolved",
-                    format!("No server answered; using this node's copy of image \"{name}\""),
-                );
+                let cluster = Cluster(puller.node.clone());
+                tokio::spawn(confirm(
+                    cluster,
+                    pod.clone(),
+                    field.clone(),
+                    full_name.clone(),
+                    image.clone(),
+                ));
             }
             event(
                 Severity::Normal,
@@ -327,6 +335,36 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
     Ok(Source::Image(Box::new(image.under_name(&full_name))))
 }
 
+fn resolves_to(resolution: &Resolution, image: &Image) -> bool {
+    matches!(resolution, Resolution::Found { id, digest, .. } if image.id == *id || image.has_digest(digest))
+}
+
+/// Asks again about an image that has started while no server answered, as after every start of a cluster.
+/// Warns unless the name still leads to it.
+async fn confirm(cluster: Cluster, pod: Pod, field: Option<String>, name: String, image: Image) {
+    let answer = async {
+        loop {
+            tokio::time::sleep(CONFIRM_INTERVAL).await;
+            // A failed request is repeated.
+            if let Ok(resolution) = cluster.resolve(&name, RESOLVE_TIMEOUT).await {
+                return resolution;
+            }
+        }
+    };
+    let problem = match tokio::time::timeout(CONFIRM_TIMEOUT, answer).await {
+        Ok(resolution) if resolves_to(&resolution, &image) => return,
+        Ok(_) => "is no longer the cluster's",
+        Err(_) => "may be outdated",
+    };
+    let message = format!(
+        "No server answered when the container started, and this node's copy of image \"{name}\" {problem}"
+    );
+    cluster
+        .0
+        .events
+        .pod(&pod, field, Severity::Warning, "ImageNotResolved", message);
+}
+
 /// Asks the registry which image a tag means, with the pod's credentials and a short timeout.
 ///
 /// After any error the import runs. That includes a refusal, which is how many registries say that they do
@@ -363,7 +401,8 @@ fn statuses<'a>(pod: &'a Pod, container: &'a Container) -> impl Iterator<Item = 
 /// Says why the node's image does not count, or names an image that the user may have meant.
 async fn hint(puller: &Puller, name: &str, local: Local) -> String {
     if local == Local::Withheld {
-        return "; this node's copy was pulled with a Secret or a login, so add one with the same credentials to the pod's imagePullSecrets".into();
+        let cause = StartFailure::ImageNeedsCredentials;
+        return format!("; {cause}, so add one with the same credentials to the pod's imagePullSecrets");
     }
     let reference = name.to_owned();
     if let Some(similar) = puller

@@ -2,6 +2,8 @@
 
 use std::{io, path::PathBuf};
 
+use skiff_protocol::messages::StartFailure;
+
 use crate::{
     certificate::{KeyError, Refusal},
     ids::IdError,
@@ -43,7 +45,7 @@ pub enum Error {
     },
     #[error(transparent)]
     Api(Box<kube::Error>),
-    #[error("{kind} \"{name}\" not found")]
+    #[error("{}", StartFailure::NotFound { kind, name })]
     NotFound { kind: &'static str, name: String },
     #[error("no ClusterTrustBundle of the signer {0:?} matches the label selector")]
     NoTrustBundle(String),
@@ -60,7 +62,7 @@ pub enum Error {
     CertificateRefused(#[from] Refusal),
     #[error(transparent)]
     Key(#[from] KeyError),
-    #[error("references non-existent {object} key: {key}")]
+    #[error("{}", StartFailure::MissingVolumeKey { kind: object, key })]
     MissingKey { object: String, key: String },
     #[error(
         "the files of the pod's ConfigMap, Secret, downward API and projected volumes would take more than {} MiB",

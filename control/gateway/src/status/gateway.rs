@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, net::IpAddr};
 
 use serde_json::{Value, json};
-use skiff_protocol::gateway::{Protocol, Report};
+use skiff_protocol::{
+    gateway::{Protocol, Report},
+    messages::ListenFailure,
+};
 
 use super::{Condition, Fault, Update, list, merge};
 use crate::{
@@ -285,10 +288,12 @@ impl Builder<'_> {
         let socket = self.gateway.socket(listener);
         self.nodes.iter().find_map(|node| {
             let (_, cause) = node.report.failed.iter().find(|(failed, _)| *failed == socket)?;
-            Some(format!(
-                "node {} cannot listen on port {}: {cause:.256}",
-                node.name, socket.port
-            ))
+            let failure = ListenFailure {
+                node: &node.name,
+                port: socket.port,
+                cause,
+            };
+            Some(failure.to_string())
         })
     }
 

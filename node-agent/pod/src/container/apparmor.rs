@@ -5,6 +5,7 @@ use std::io;
 use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod};
 use kube::ResourceExt as _;
 use parking_lot::Mutex;
+use skiff_protocol::messages::StartFailure;
 use skiff_runtime::apparmor::{self, DEFAULT_NAME};
 
 use crate::context::Context;
@@ -22,7 +23,8 @@ pub(crate) enum Error {
     )]
     NotEnabled,
     #[error(
-        "AppArmor profile {DEFAULT_NAME:?} is not loaded on this node; `skiff check` there prints the command that loads it"
+        "{}; `skiff check` there prints the command that loads it",
+        StartFailure::DefaultProfileNotLoaded
     )]
     DefaultNotLoaded,
     #[error(

@@ -5,6 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use skiff_protocol::messages::StartFailure;
 use skiff_volume::{BindError, IdError, MountPointError, NfsError};
 
 use super::{apparmor, devices, objects, seccomp, selinux, user};
@@ -41,9 +42,9 @@ pub(crate) enum CreateError {
         container: String,
     },
     #[error(
-        "container can't run as user {uid} and group {gid}: the user who runs this node has no range in \
-         /etc/subuid and /etc/subgid, so pods can only use user and group 0; `skiff check` on the node prints the command \
-         that adds a range"
+        "container can't run as user {uid} and group {gid}: {}, so pods can only use user and group 0; \
+         `skiff check` on the node prints the command that adds a range",
+        StartFailure::NoSubordinateIds
     )]
     SingleId { uid: u32, gid: u32 },
     #[error(transparent)]
@@ -52,7 +53,7 @@ pub(crate) enum CreateError {
     Bind(#[from] BindError),
     #[error("read /{path} in the image")]
     ReadImage { path: &'static str, source: io::Error },
-    #[error("no command specified")]
+    #[error("{}", StartFailure::NoCommand)]
     NoCommand,
     #[error("create {path:?}")]
     File { path: PathBuf, source: io::Error },

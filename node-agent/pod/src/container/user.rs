@@ -17,6 +17,7 @@ use nix::{
 };
 use oci_spec::runtime::Process;
 use rustix::fs::fgetxattr;
+use skiff_protocol::messages::StartFailure;
 
 /// User and groups of a process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -177,24 +178,22 @@ pub(crate) enum Error {
     NonRoot(NonRootError),
     #[error("user {0}: bad id")]
     BadUserId(String),
-    #[error("unable to find user {0}: no matching entries in passwd file")]
+    #[error("{}", StartFailure::UnknownUser(.0))]
     UnknownUser(String),
     #[error("bad group id {0}")]
     BadGroupId(i64),
-    #[error("unable to find group {0}: no matching entries in group file")]
+    #[error("{}", StartFailure::UnknownGroup(.0))]
     UnknownGroup(String),
 }
 
 /// A violation of `runAsNonRoot`.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NonRootError {
-    #[error(
-        "container has runAsNonRoot and image has non-numeric user ({0}), cannot verify user is non-root"
-    )]
+    #[error("{}", StartFailure::NonNumericUser(.0))]
     NonNumericUser(String),
-    #[error("container's runAsUser breaks non-root policy")]
+    #[error("{}", StartFailure::RunAsRoot)]
     RunAsRoot,
-    #[error("container has runAsNonRoot and image will run as root")]
+    #[error("{}", StartFailure::RootImage)]
     RootImage,
 }
 

@@ -14,6 +14,7 @@ use skiff_pod_spec::{
     downward,
     expand::{MAX_BYTES, expand},
 };
+use skiff_protocol::messages::StartFailure;
 use skiff_volume::{BindError, Mounted};
 
 pub(crate) use self::budget::{Budget, PodBudget};
@@ -36,11 +37,11 @@ pub(crate) enum Error {
         "the variables for the namespace's Services make the environment too large; set enableServiceLinks: false"
     )]
     TooManyLinks,
-    #[error("configmap \"{0}\" not found")]
+    #[error("{}", StartFailure::NotFound { kind: "configmap", name: .0 })]
     ConfigMapNotFound(String),
-    #[error("secret \"{0}\" not found")]
+    #[error("{}", StartFailure::NotFound { kind: "secret", name: .0 })]
     SecretNotFound(String),
-    #[error("couldn't find key {key} in {kind} {namespace}/{name}")]
+    #[error("{}", StartFailure::MissingVariableKey { key, kind, namespace, name })]
     MissingKey {
         key: String,
         kind: &'static str,

@@ -15,7 +15,7 @@ use k8s_openapi::{
     apimachinery::pkg::util::intstr::IntOrString,
 };
 use skiff_pod_spec::pod;
-use skiff_protocol::events::Severity;
+use skiff_protocol::{events::Severity, messages::FailedProbe};
 use skiff_support::chain;
 use tokio::task::AbortHandle;
 use tracing::Instrument as _;
@@ -150,7 +150,12 @@ async fn follow<F>(
             Ok(()) => true,
             Err(_) if is_early && early.pause().is_some() => continue,
             Err(failure) => {
-                if !report(Verdict::Unhealthy(format!("{} probe {failure}", title(kind)))) {
+                let message = FailedProbe {
+                    kind: &title(kind),
+                    result: &failure.to_string(),
+                }
+                .to_string();
+                if !report(Verdict::Unhealthy(message)) {
                     return;
                 }
                 // A probe that could not run says nothing about the container.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use skiff_image_pull::{PullFailure, Source};
 use skiff_pod_spec::{pod, resources::pod_level};
-use skiff_protocol::events::Severity;
+use skiff_protocol::{events::Severity, messages::PullBackOff};
 use skiff_runtime::supervisor::ContainerState;
 use skiff_support::chain;
 use skiff_tasks::offload::in_place;
@@ -37,7 +37,11 @@ impl Worker {
                 // The status has shown the error, so the backoff begins.
                 let image = container.image.clone().unwrap_or_default();
                 let text = format!("Back-off pulling image \"{image}\"");
-                let message = format!("{text}: ErrImagePull: {}", error.message);
+                let message = PullBackOff {
+                    image: &image,
+                    cause: &error.message,
+                }
+                .to_string();
                 let backoff_s = *backoff_s;
                 let hold = hold(model::IMAGE_PULL_BACK_OFF, message, i64::from(backoff_s));
                 instance.image = Image::Failed {

@@ -11,6 +11,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use parking_lot::Mutex;
+use skiff_protocol::messages::UnexpectedJob;
 
 use crate::{
     DeleteOptions,
@@ -106,7 +107,7 @@ impl Controller {
             self.client.event(cron, Severity::Normal, reason, message);
         }
         for name in plan.unexpected {
-            let message = format!("Saw a job that the controller did not create or forgot: {name}");
+            let message = UnexpectedJob(&name).to_string();
             self.client
                 .event(cron, Severity::Warning, "UnexpectedJob", message);
         }
