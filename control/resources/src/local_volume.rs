@@ -5,7 +5,7 @@ use serde_json::Value;
 pub use skiff_protocol::names::local_volume::{CREATED, FINALIZER, NODE_LABEL, PROVISIONER, VOLUME_DIR};
 use skiff_protocol::volume::{Origin, PLACEMENT, Placement};
 
-use crate::validate::names;
+use crate::{validate::names, value};
 
 /// Annotation of a PersistentVolume that follows its pod: the time of the first attempt to evict the pod from
 /// a cordoned node.
@@ -24,6 +24,20 @@ pub fn is_local(volume: &Value) -> bool {
 /// Returns the placement of a PersistentVolume, if it has a valid one.
 pub fn placement(volume: &Value) -> Option<Placement> {
     serde_json::from_str(volume["metadata"]["annotations"][PLACEMENT].as_str()?).ok()
+}
+
+/// Returns the placement of a claim's volume if a drain of `node` tries to move the volume with its pod. The
+/// eviction and the dashboard's preview both ask this.
+pub fn placement_to_move(node: &Value, claim: &Value, volume: &Value) -> Option<Placement> {
+    let mut conditions = value::list(node, "status.conditions").iter();
+    let is_ready = conditions.any(|it| it["type"] == "Ready" && it["status"] == "True");
+    let is_bound = value::text(volume, "spec.claimRef.uid") == value::text(claim, "metadata.uid");
+    let is_here = volume["metadata"]["labels"][NODE_LABEL] == value::text(node, "metadata.name");
+    if !(is_ready && is_bound && is_here) {
+        return None;
+    }
+    // The controller moves no volume whose placement is invalid.
+    placement(volume).filter(|placement| placement.settings.follows_pod && placement.admits_pods())
 }
 
 /// Whether an update of a PersistentVolume raises the epoch of its placement, as a change of its owner must.

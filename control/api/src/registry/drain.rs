@@ -11,10 +11,10 @@
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 use skiff_formats::json::{list, text};
-use skiff_protocol::volume::Phase;
+use skiff_protocol::volume::{Phase, Placement};
 use skiff_resources::{
     Part,
-    local_volume::{DRAIN, DRAIN_FINALIZER, NODE_LABEL, placement},
+    local_volume::{DRAIN, DRAIN_FINALIZER, placement_to_move},
 };
 
 use super::{Preconditions, Registry, Target, managed::Tracking, meta};
@@ -36,11 +36,7 @@ impl Registry {
         }
         let name = text(pod, "spec.nodeName");
         let node = self.try_peek("", "nodes", "", name)?.unwrap_or_default();
-        let is_ready = meta::has_condition(&node, "Ready", "True");
-        if node["spec"]["unschedulable"] != true
-            || !is_ready
-            || meta::finalizers(pod).contains(&DRAIN_FINALIZER)
-        {
+        if node["spec"]["unschedulable"] != true || meta::finalizers(pod).contains(&DRAIN_FINALIZER) {
             return Ok(());
         }
         for claim_name in claim_names {
@@ -48,9 +44,8 @@ impl Registry {
                 self.try_peek("", "persistentvolumeclaims", meta::namespace(pod), claim_name)?
                 && let Some(volume) =
                     self.try_peek("", "persistentvolumes", "", text(&claim, "spec.volumeName"))?
-                && text(&volume, "spec.claimRef.uid") == meta::uid(&claim)
-                && volume["metadata"]["labels"][NODE_LABEL] == name
-                && self.is_leaving(&volume).await?
+                && let Some(placement) = placement_to_move(&node, &claim, &volume)
+                && self.is_leaving(&volume, placement).await?
             {
                 let message = format!(
                     "Cannot evict pod until the volume of claim {claim_name} has been copied to another node."
@@ -62,12 +57,8 @@ impl Registry {
     }
 
     /// Tells the controller of the drain. Returns whether the volume is being copied, or may be soon.
-    async fn is_leaving(&self, volume: &Value) -> Result<bool, Status> {
-        // The controller moves no volume whose placement is invalid, so there is no copy to wait for.
-        let placement =
-            placement(volume).filter(|placement| placement.settings.follows_pod && placement.admits_pods());
-        let (Some(placement), Some(resource)) = (placement, self.resource("", "v1", "persistentvolumes"))
-        else {
+    async fn is_leaving(&self, volume: &Value, placement: Placement) -> Result<bool, Status> {
+        let Some(resource) = self.resource("", "v1", "persistentvolumes") else {
             return Ok(false);
         };
         if let Some(drain) = volume["metadata"]["annotations"][DRAIN].as_str() {
