@@ -7,12 +7,15 @@ use raft::{
     eraftpb::{ConfChange, ConfChangeV2, ConfState, Entry, EntryType},
 };
 
-use super::{Core, LogDisk};
+use super::{Core, LogDisk, PendingProposal};
 use crate::{
     decoding::decode,
     group::{Error, Leadership},
     machine::StateMachine,
 };
+
+/// The ticks for which a proposal of an earlier term waits to be returned.
+const RETURN_TICKS: u32 = 4;
 
 impl<S: StateMachine, D: LogDisk> Core<S, D> {
     pub(super) fn apply(&mut self, entries: Vec<Entry>) -> Result<(), String> {
@@ -72,17 +75,29 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
 
     /// Fails the proposals of terms before that of the last applied entry, without waiting for their timeout.
     /// The log is ordered by term, so such a proposal is lost, unless it was in transit to a leader and is
-    /// proposed there later.
+    /// proposed there later. A former leader that is still connected gets a moment to return it.
     pub(super) fn fail_lost_proposals(&mut self) {
         let term = self.applied.term;
         let reason =
             || Error::Unavailable("the leader changed; the request may or may not have been applied".into());
-        for (_, lost) in self.proposed.extract_if(.., |_, proposed| proposed.term < term) {
+        let has_ticks = !self.alone();
+        let is_lost = |proposed: &PendingProposal<S::Output>| {
+            let may_return = proposed.leader != self.member && proposed.doubted.is_none() && has_ticks;
+            proposed.term < term && (!may_return || proposed.ticks_behind > RETURN_TICKS)
+        };
+        for (_, lost) in self.proposed.extract_if(.., |_, proposed| is_lost(proposed)) {
             lost.answer.send(Err(reason())).ok();
         }
         for (_, lost) in self.changes.extract_if(.., |_, change| change.term < term) {
             lost.answer.send(Err(reason())).ok();
         }
+    }
+
+    pub(super) fn tick_lost_proposals(&mut self) {
+        for proposed in self.proposed.values_mut() {
+            proposed.ticks_behind += u32::from(proposed.term < self.applied.term);
+        }
+        self.fail_lost_proposals();
     }
 
     pub(super) fn apply_change(&mut self, entry: &Entry) -> Result<(), String> {

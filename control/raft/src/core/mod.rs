@@ -104,6 +104,8 @@ struct PendingProposal<O> {
     leader: u64,
     /// The time from which the proposal may have been lost in transit to that leader.
     doubted: Option<Now>,
+    /// The ticks since an entry of a later term was applied.
+    ticks_behind: u32,
     answer: Answer<O>,
 }
 
@@ -143,6 +145,8 @@ pub struct Core<S: StateMachine, D: LogDisk> {
     changes: BTreeMap<u64, PendingProposal<()>>,
     /// Proposals that wait for a leader to exist, oldest first.
     unproposed: VecDeque<Entry>,
+    /// The term in which a member has returned proposals since the last tick.
+    returned_in: Option<u64>,
     leader_wait: Duration,
     leaderless_since: Option<Now>,
 
@@ -228,6 +232,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                         term: u64::MAX,
                         leader: raft::INVALID_ID,
                         doubted: None,
+                        ticks_behind: 0,
                         answer,
                     },
                 );
@@ -249,6 +254,16 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                         message.get_msg_type(),
                         MessageType::MsgTimeoutNow | MessageType::MsgSnapshot
                     ) => {}
+            Request::Message(message)
+                if message.get_msg_type() == MessageType::MsgPropose && message.reject =>
+            {
+                self.take_back(*message);
+            }
+            Request::Message(message)
+                if message.get_msg_type() == MessageType::MsgPropose && !self.takes_proposals() =>
+            {
+                self.send_back(*message);
+            }
             Request::Message(message) => {
                 let from = message.from;
                 let term = message.term;
@@ -345,6 +360,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             self.draw_timeout(now);
         }
         self.give_up_without_leader(now);
+        self.returned_in = None;
+        self.tick_lost_proposals();
         self.fail_doubted_proposals(now);
         self.hand_over_from_a_full_disk();
         self.refuse_reads_beyond_a_full_disk();

@@ -1,7 +1,10 @@
 //! Feeds Raft with proposals, membership changes and reads.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use raft::eraftpb::{ConfChangeV2, Message, MessageType};
+use raft::{
+    StateRole,
+    eraftpb::{ConfChangeV2, Message, MessageType},
+};
 
 use super::{Core, LogDisk, Now, PendingProposal, STEP_BYTES, isolation::LEADER_SILENCE_TICKS};
 use crate::{
@@ -35,6 +38,10 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         while !self.unproposed.is_empty() {
             let raft = &self.raw.raft;
             if raft.leader_id == raft::INVALID_ID || raft.lead_transferee.is_some() {
+                return;
+            }
+            // The leader is handing over, and would return these too.
+            if self.returned_in == Some(raft.term) {
                 return;
             }
             // A proposal sent to a dead leader is lost, so keep it for the next one.
@@ -72,6 +79,36 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                         proposed.answer.send(Err(reason)).ok();
                     }
                 }
+            }
+        }
+    }
+
+    pub(super) fn takes_proposals(&self) -> bool {
+        self.raw.raft.state == StateRole::Leader && self.raw.raft.lead_transferee.is_none()
+    }
+
+    /// Returns proposals that this member cannot append to the member that sent them. Raft would drop them,
+    /// and each handover would fail the writes that cross it.
+    pub(super) fn send_back(&mut self, mut message: Message) {
+        message.to = message.from;
+        message.from = self.member;
+        message.reject = true;
+        self.send(vec![message]);
+    }
+
+    /// Queues returned proposals again. No log has them, so none can be applied twice.
+    pub(super) fn take_back(&mut self, mut message: Message) {
+        for entry in message.take_entries().into_iter().rev() {
+            if let Some(proposed) = self
+                .own_id(&entry.context)
+                .and_then(|id| self.proposed.get_mut(&id))
+            {
+                self.returned_in = Some(proposed.term);
+                proposed.term = u64::MAX;
+                proposed.leader = raft::INVALID_ID;
+                proposed.doubted = None;
+                proposed.ticks_behind = 0;
+                self.unproposed.push_front(entry);
             }
         }
     }
@@ -144,6 +181,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                     term: raft.term,
                     leader: raft.leader_id,
                     doubted: None,
+                    ticks_behind: 0,
                     answer,
                 };
                 self.changes.insert(id, change);

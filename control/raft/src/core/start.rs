@@ -96,6 +96,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             proposed: BTreeMap::new(),
             changes: BTreeMap::new(),
             unproposed: VecDeque::new(),
+            returned_in: None,
             leader_wait: config.leader_wait,
             leaderless_since: None,
             reads: Vec::new(),

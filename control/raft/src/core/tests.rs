@@ -208,6 +208,44 @@ fn delays_and_stalls_below_the_election_timeout_fail_no_request() {
 }
 
 #[test]
+fn a_handover_fails_no_write_and_repeats_none() {
+    for seed in 0..50 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut cluster = Cluster::start();
+        let first_index = cluster.member(LEADER).core.applied.index;
+        let mut answers = Vec::new();
+        for step in 0..40 {
+            if step == 5 {
+                let from = random.random_range(1..=3);
+                let to = (from + random.random_range(0..2)) % 3 + 1;
+                cluster.hold(from, to, Duration::from_millis(random.random_range(0..150)));
+            } else if step == 10 {
+                let to = random.random_range(2..=3);
+                cluster
+                    .member(LEADER)
+                    .inbox
+                    .push(Input::Request(Request::Transfer { to }));
+            }
+            answers.extend([1, 2, 3].map(|id| cluster.write(id)));
+            cluster.run(STEP);
+        }
+        cluster.run(Duration::from_millis(500));
+        let core = &cluster.member(LEADER).core;
+        assert_ne!(core.raw.raft.leader_id, LEADER, "seed {seed}");
+        for answer in &mut answers {
+            let answer = answer.try_recv();
+            assert!(matches!(answer, Ok(Ok(()))), "seed {seed}: {answer:?}");
+        }
+        // The new leader has appended one entry of its own.
+        assert_eq!(
+            core.applied.index - first_index,
+            answers.len() as u64 + 1,
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
 fn a_follower_that_is_not_heard_refuses_requests_within_a_second_and_until_it_is_heard() {
     let mut cluster = Cluster::start();
     cluster.hold(2, LEADER, Duration::from_secs(2));
