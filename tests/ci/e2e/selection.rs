@@ -142,6 +142,12 @@ const VARIANTS: &[(&str, &[&str])] = &[
     ),
     ("command_line::one_cluster", &["development::first_hour"]),
     (
+        "upgrade::command::three_machines_are_upgraded_under_load_and_through_kills",
+        &[
+            "upgrade::command::two_servers_get_the_steps_for_an_earlier_release_and_are_then_upgraded_with_consent",
+        ],
+    ),
+    (
         "development::nodes::the_work_of_a_killed_server_moves_to_the_others",
         &[
             "members::failover::controllers_and_scheduler_move_with_the_leader",

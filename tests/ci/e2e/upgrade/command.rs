@@ -12,6 +12,7 @@ use rustix::process::Signal;
 use skiff_tests::{Background, Host, Lan, Role, User, eventually, run, skiff_binary};
 use tempfile::TempDir;
 
+use super::Releases;
 use crate::{
     has,
     members::writers::Writers,
@@ -24,7 +25,8 @@ use crate::{
 };
 
 skiff_tests::cases! {
-    ordinary: three_machines_are_upgraded_under_load_and_through_kills;
+    ordinary: three_machines_are_upgraded_under_load_and_through_kills,
+        two_servers_get_the_steps_for_an_earlier_release_and_are_then_upgraded_with_consent;
 }
 
 const DONE: &str = "Every server and node runs this binary.";
@@ -90,6 +92,20 @@ fn join(host: &Host, first: &Host, options: &str) -> Result<()> {
         "--join {} --token {} {options}",
         first.url(),
         token.trim()
+    ))
+}
+
+/// Gives the laptop a kubeconfig, and returns the arguments that upgrade its cluster.
+fn upgrade_words(laptop: &Host, first: &Host, binary: &Path) -> Result<String> {
+    let kubeconfig = laptop.home().join("config");
+    fs::write(
+        &kubeconfig,
+        first.skiff(["kubeconfig", "--server", &first.url()]).succeeds()?,
+    )?;
+    Ok(format!(
+        "--kubeconfig {} upgrade {}",
+        kubeconfig.display(),
+        binary.display()
     ))
 }
 
@@ -179,16 +195,7 @@ fn three_machines_are_upgraded_under_load_and_through_kills(user: User) -> Resul
     fs::remove_file(&notify)?;
     let _supervisor = UnixDatagram::bind(&notify)?;
     user.own(&notify)?;
-    let kubeconfig = laptop.home().join("config");
-    fs::write(
-        &kubeconfig,
-        first.skiff(["kubeconfig", "--server", &first.url()]).succeeds()?,
-    )?;
-    let upgrade = format!(
-        "--kubeconfig {} upgrade {}",
-        kubeconfig.display(),
-        builds.new.display()
-    );
+    let upgrade = upgrade_words(&laptop, first, &builds.new)?;
     let start = || Background::start(&mut laptop.skiff_command(upgrade.as_str())?);
 
     a_binary_needs_both_permissions(first, closed)?;
@@ -270,5 +277,58 @@ fn three_machines_are_upgraded_under_load_and_through_kills(user: User) -> Resul
     laptop.skiff(format!("restore {}", backup.display())).succeeds()?;
     let record = fs::read_to_string(laptop.data_dir().join("up.json"))?;
     ensure!(!record.contains("allow-upgrades"), "{record}");
+    Ok(())
+}
+
+fn two_servers_get_the_steps_for_an_earlier_release_and_are_then_upgraded_with_consent(
+    user: User,
+) -> Result<()> {
+    let releases = Releases::copy()?;
+    let builds = Builds::make()?;
+    let lan = Lan::new()?;
+    let machines = [lan.host(user)?, lan.host(user)?];
+    let laptop = lan.host(user)?;
+    let [first, second] = &machines;
+    for host in &machines {
+        host.install(&releases.old)?;
+        user.own(&program_dir(host))?;
+    }
+    up(first, None, "")?;
+    up(second, Some(first), "")?;
+    first.kubectl("create configmap kept").succeeds()?;
+    let upgrade = upgrade_words(&laptop, first, &builds.new)?;
+    let lacks_the_command = run(Command::new(&releases.old).args(["upgrade", "--help"]))?
+        .succeeds()
+        .is_err();
+    for host in [second, first] {
+        if lacks_the_command {
+            let output = laptop.skiff(upgrade.as_str());
+            has(&output.stdout, &["It runs 0.5.0 or earlier", host.name()])?;
+            has(&output.fails(1)?, &["take the remaining steps"])?;
+            ensure!(
+                !laptop.home().join(".local/state/skiff").exists(),
+                "a backup was begun"
+            );
+        }
+        host.install(&builds.old)?;
+        up(host, None, "--yes")?;
+    }
+    for host in &machines {
+        host.skiff("down --yes").succeeds()?;
+        up(host, None, "--allow-upgrades")?;
+    }
+
+    let refusal = laptop.skiff(upgrade.as_str());
+    has(&refusal.stdout, &["the API is unavailable while one restarts"])?;
+    has(&refusal.fails(1)?, &["--yes"])?;
+    machines
+        .iter()
+        .try_for_each(|host| has_program(host, &builds.old))?;
+    has(&laptop.skiff(format!("{upgrade} --yes")).succeeds()?, &[DONE])?;
+    for host in &machines {
+        runs(host, Role::Server, &builds.new)?;
+        runs(host, Role::Agent, &builds.new)?;
+        host.kubectl("get configmap kept").succeeds()?;
+    }
     Ok(())
 }
