@@ -5,7 +5,7 @@ import { openDrain } from "./drain.js";
 import { openEditor } from "./editor.js";
 import { downloadLog, syncLog } from "./logs.js";
 import { morphTo } from "./morph.js";
-import { openTerminal } from "./terminal.js";
+import { openTerminal, syncTerminal } from "./terminal.js";
 
 const SEARCH_DELAY_MS = 150;
 
@@ -22,6 +22,7 @@ function show(html) {
   app.removeAttribute("aria-busy");
   document.title = `${app.querySelector("h1")?.firstChild?.textContent ?? "Dashboard"} · skiff`;
   syncLog();
+  syncTerminal();
 }
 
 /** @param {"live" | "offline" | "locked"} state */
@@ -91,6 +92,8 @@ const tools = { terminal: openTerminal, edit: openEditor, create: openEditor, dr
 function confirmAction(button) {
   const { verb, uid, revision, question, consequence } = button.dataset;
   const url = here();
+  // A repeated request has the same time, and so takes effect once.
+  const requested = new Date().toISOString();
   const refusal = element("refusal", HTMLElement);
   element("question", HTMLElement).textContent = question ?? "";
   element("consequence", HTMLElement).textContent = consequence ?? "";
@@ -103,7 +106,7 @@ function confirmAction(button) {
     event.preventDefault();
     proceed.disabled = true;
     try {
-      toast(await post("/api/action", { url, verb, uid, revision, replicas: replicas.valueAsNumber }));
+      toast(await post("/api/action", { url, verb, uid, revision, requested, replicas: replicas.valueAsNumber }));
       dialog.close();
     } catch (error) {
       refusal.textContent = describe(error);
@@ -210,5 +213,7 @@ const theme = localStorage.getItem("theme");
 if (theme) document.documentElement.dataset.theme = theme;
 // Also fires when a URL with a new token is pasted into this tab.
 addEventListener("popstate", start);
+// Another tab has received the token of a new run.
+addEventListener("storage", ({ key }) => key === "token" && connect());
 document.addEventListener("visibilitychange", connect);
 start();

@@ -23,18 +23,20 @@ export const describe = (error) => (error instanceof Error ? error.message : Str
 
 export class Unauthorized extends Error {}
 
-/** Moves the token, or a ticket for it, from the URL fragment to storage, which unlike a cookie is private to this port. */
+/**
+ * Moves the token, or a ticket for it, from the URL fragment to storage, which unlike a cookie is private to this port.
+ * The token of an earlier run is dropped, because all tabs share the storage.
+ */
 export async function signIn() {
   const fragment = new URLSearchParams(location.hash.slice(1));
   const ticket = fragment.get("ticket");
-  let token = fragment.get("token");
+  const token = fragment.get("token");
   if (!ticket && !token) return;
   history.replaceState(null, "", here());
-  if (ticket) {
-    const response = await fetch("/session", { method: "POST", body: ticket });
-    if (response.ok) token = await response.text();
-  }
-  if (token) localStorage.setItem("token", token);
+  const response = await (ticket
+    ? fetch("/session", { method: "POST", body: ticket })
+    : fetch("/api/token", { headers: { authorization: `Bearer ${token}` } }));
+  if (response.ok) localStorage.setItem("token", ticket ? await response.text() : (token ?? ""));
 }
 
 /**

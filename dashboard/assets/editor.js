@@ -8,7 +8,7 @@ const editor = element("editor-text", HTMLTextAreaElement);
 const review = element("editor-review", HTMLElement);
 const [closeButton, checkButton, saveButton] = ["close", "check", "save"].map((id) => element(`editor-${id}`, HTMLButtonElement));
 
-/** @type {{ url: string, uid?: string, namespace?: string, base: string, receipts: string[] }} */
+/** @type {{ url: string, uid?: string, namespace?: string, base: string, dialog?: string, receipts: string[] }} */
 let edit = { url: "", base: "", receipts: [] };
 const isChanged = () => editor.value !== edit.base;
 
@@ -19,7 +19,7 @@ export async function openEditor(button) {
   try {
     const base = uid ? await post("/api/open", { url, uid }) : "";
     if (dialog.open) return;
-    edit = { url, uid, namespace, base, receipts: [] };
+    edit = { url, uid, namespace, base, dialog: crypto.randomUUID(), receipts: [] };
   } catch (error) {
     return toast(describe(error));
   }

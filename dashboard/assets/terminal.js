@@ -28,13 +28,24 @@ let socket;
 /** @type {Frame | undefined} */
 let modes;
 
-/** @param {HTMLElement} button */
-export function openTerminal(button) {
-  /** @type {{ pod: string, container: string }[]} */
-  const shells = JSON.parse(button.dataset.shells ?? "[]");
-  choice.replaceChildren(...shells.map((shell) => new Option(`${shell.container} in ${shell.pod}`, JSON.stringify(shell))));
+export function openTerminal() {
+  choice.replaceChildren();
   dialog.showModal();
+  syncTerminal();
   start();
+}
+
+/** Offers the containers that run now. One that has ended stays only while it is the chosen one. */
+export function syncTerminal() {
+  if (!dialog.open) return;
+  /** @type {{ pod: string, container: string }[]} */
+  const shells = JSON.parse(document.querySelector("[data-shells]")?.getAttribute("data-shells") ?? "[]");
+  const running = new Map(shells.map((shell) => [JSON.stringify(shell), `${shell.container} in ${shell.pod}`]));
+  for (const option of [...choice.options]) {
+    option.disabled = !running.delete(option.value);
+    if (option.disabled && !option.selected) option.remove();
+  }
+  choice.append(...[...running].map(([value, text]) => new Option(text, value)));
 }
 
 /** @param {string} textContent */
@@ -50,6 +61,8 @@ function stop() {
 
 function start() {
   stop();
+  choice.querySelector(":disabled")?.remove();
+  if (!choice.value) return report("No container is running", true);
   scrollback.replaceChildren();
   display.replaceChildren();
   report("Connecting…");

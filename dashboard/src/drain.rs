@@ -6,12 +6,13 @@ use std::time::Duration;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use skiff_protocol::volume::FOLLOW_POD;
+use skiff_resources::local_volume::placement_to_move;
 use tokio::time::Instant;
 
 use crate::{
     actions::Action,
-    api::{Api, CLAIMS, DAEMON_SETS, Failure, JSON, PODS, Resource, url},
-    object::Object as _,
+    api::{Api, CLAIMS, DAEMON_SETS, Failure, JSON, PODS, VOLUMES, url},
+    object::{Object as _, claim_names},
     route::Target,
 };
 
@@ -19,11 +20,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const EVICTION_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A permanent loss from an eviction. The user consents to it for the pods that were shown.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum Loss {
     EmptyDir,
-    /// kubectl does not ask about ephemeral volumes, but their claims are deleted with the pod.
-    EphemeralVolume,
+    /// The volume of this claim is deleted with the pod, although kubectl does not ask about it. The claim is
+    /// being deleted, or belongs to the pod as that of an ephemeral volume does.
+    Volume(String),
+    /// This claim or its volume cannot be read, so it may be such a volume.
+    UnknownVolume(String),
     Unmanaged,
 }
 
@@ -48,7 +52,7 @@ pub struct Pod {
 }
 
 impl Pod {
-    async fn plan(api: &Api, object: Value) -> Result<Self, Failure> {
+    async fn plan(api: &Api, node: &Value, object: Value) -> Result<Self, Failure> {
         let is_finished = matches!(object.text("status.phase"), "Succeeded" | "Failed");
         let mut state = State::Planned;
         let mut is_managed = object.controller().is_some();
@@ -67,39 +71,80 @@ impl Pod {
                 Err(failure) => return Err(failure),
             }
         }
-        let mut losses = Vec::new();
-        let mut volumes = Vec::new();
-        if matches!(state, State::Planned) && !is_finished {
-            let has = |kind: &str| {
-                object
-                    .items("spec.volumes")
-                    .iter()
-                    .any(|volume| volume[kind].is_object())
-            };
-            if has("emptyDir") {
-                losses.push(Loss::EmptyDir);
-            }
-            if has("ephemeral") {
-                losses.push(Loss::EphemeralVolume);
-            }
-            if !is_managed {
-                losses.push(Loss::Unmanaged);
-            }
-            for volume in object.items("spec.volumes") {
-                volumes.extend(local_volume(api, object.namespace(), volume).await);
-            }
-        }
-        Ok(Self {
+        let mut pod = Self {
             object,
             state,
-            losses,
-            volumes,
-        })
+            losses: Vec::new(),
+            volumes: Vec::new(),
+        };
+        if matches!(pod.state, State::Stays(_)) {
+            return Ok(pod);
+        }
+        if !is_finished {
+            let volumes = pod.object.items("spec.volumes");
+            if volumes.iter().any(|volume| volume["emptyDir"].is_object()) {
+                pod.losses.push(Loss::EmptyDir);
+            }
+            if !is_managed {
+                pod.losses.push(Loss::Unmanaged);
+            }
+            let paths = volumes
+                .iter()
+                .filter_map(|volume| volume.at("hostPath.path").as_str());
+            pod.volumes
+                .extend(paths.map(|path| format!("The host path {path} stays on this node.")));
+        }
+        for name in Vec::from_iter(claim_names(&pod.object)) {
+            match read_volume(api, pod.object.namespace(), &name).await {
+                Ok((claim, volume)) => pod.add_volume(node, &claim, &volume, is_finished),
+                Err(Failure::NotFound(_)) => {}
+                Err(Failure::Forbidden(_)) => pod.losses.push(Loss::UnknownVolume(name)),
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(pod)
+    }
+
+    /// Notes what the eviction does to the volume of a claim.
+    fn add_volume(&mut self, node: &Value, claim: &Value, volume: &Value, is_finished: bool) {
+        let name = claim.name();
+        let mut owners = claim.items("metadata.ownerReferences").iter();
+        let is_released = claim.is_deleting() || owners.any(|owner| owner["uid"] == self.object.uid());
+        let is_retained =
+            volume.at("spec.persistentVolumeReclaimPolicy") == "Retain" && !volume.is_deleting();
+        let fate = if is_released && !is_retained {
+            self.losses.push(Loss::Volume(name.into()));
+            return;
+        } else if is_released {
+            "is retained, but the claim is deleted with the pod".into()
+        } else if is_finished || volume.at("spec.nodeAffinity").is_null() {
+            return;
+        } else if placement_to_move(node, claim, volume).is_some() {
+            "moves with the pod, if another node can take it".into()
+        } else {
+            format!("is local and does not move ({FOLLOW_POD}), so a new pod may wait for this node")
+        };
+        self.volumes.push(format!("The volume of claim {name} {fate}."));
     }
 
     /// Returns the token with which the browser consents to a loss of this pod.
-    pub fn consent(&self, loss: Loss) -> String {
+    pub fn consent(&self, loss: &Loss) -> String {
         format!("{loss:?}/{}", self.object.uid())
+    }
+
+    fn check(&self, consents: &[String]) -> Result<(), Failure> {
+        if self
+            .losses
+            .iter()
+            .all(|loss| consents.contains(&self.consent(loss)))
+        {
+            return Ok(());
+        }
+        let message = format!(
+            "evicting {} needs your consent; open Drain again",
+            self.object.key()
+        );
+        Err(Failure::Refused(message))
     }
 
     async fn evict(&self, api: &Api) -> State {
@@ -123,31 +168,21 @@ impl Pod {
     }
 }
 
-async fn local_volume(api: &Api, namespace: &str, volume: &Value) -> Option<String> {
-    if let Some(path) = volume.at("hostPath.path").as_str() {
-        return Some(format!("The host path {path} stays on this node."));
-    }
-    let name = volume.at("persistentVolumeClaim.claimName").as_str()?;
-    let read = async {
-        let claim = api.get(&CLAIMS.object(namespace, name)).await.ok()?;
-        let path = Resource::new("v1", "persistentvolumes").object("", claim.at("spec.volumeName").as_str()?);
-        Some((claim, api.get(&path).await.ok()?))
+/// Reads a claim and its volume. A claim without a volume counts as not found.
+async fn read_volume(api: &Api, namespace: &str, name: &str) -> Result<(Value, Value), Failure> {
+    let claim = api.get(&CLAIMS.object(namespace, name)).await?;
+    let volume = match claim.text("spec.volumeName") {
+        "" => return Err(Failure::NotFound(format!("claim {name} has no volume"))),
+        volume => api.get(&VOLUMES.object("", volume)).await?,
     };
-    let fate = match read.await {
-        None => "cannot be read, and may be local to this node".into(),
-        Some((_, volume)) if volume.at("spec.nodeAffinity").is_null() => return None,
-        Some((claim, _)) if claim.at("metadata.annotations")[FOLLOW_POD] == "true" => {
-            "moves with the pod, if another node can take it".into()
-        }
-        Some(_) => format!("is local: unless it moves ({FOLLOW_POD}), a new pod waits for this node"),
-    };
-    Some(format!("The volume of claim {name} {fate}."))
+    Ok((claim, volume))
 }
 
 pub struct Drain {
     api: Api,
     node: Target,
     uid: String,
+    consents: Vec<String>,
     pub pods: Vec<Pod>,
     /// Why the drain was given up.
     pub failure: Option<Failure>,
@@ -160,6 +195,7 @@ impl Drain {
             api,
             node,
             uid,
+            consents: Vec::new(),
             pods: Vec::new(),
             failure: None,
         };
@@ -168,28 +204,17 @@ impl Drain {
     }
 
     /// Cordons the node, if the user has consented to every loss.
-    pub async fn start(&mut self, consents: &[String]) -> Result<(), Failure> {
-        self.check(consents)?;
+    pub async fn start(&mut self, consents: Vec<String>) -> Result<(), Failure> {
+        self.consents = consents;
+        self.check()?;
         Action::Cordon.apply(&self.api, &self.node, &self.uid).await?;
         // A pod may have arrived just before the cordon.
-        self.failure = self.refresh().await.and_then(|()| self.check(consents)).err();
+        self.failure = self.refresh().await.and_then(|()| self.check()).err();
         Ok(())
     }
 
-    fn check(&self, consents: &[String]) -> Result<(), Failure> {
-        let lacks_consent = |pod: &&Pod| {
-            pod.losses
-                .iter()
-                .any(|loss| !consents.contains(&pod.consent(*loss)))
-        };
-        if let Some(pod) = self.pods.iter().find(lacks_consent) {
-            let message = format!(
-                "evicting {} needs your consent; open Drain again",
-                pod.object.key()
-            );
-            return Err(Failure::Refused(message));
-        }
-        Ok(())
+    fn check(&self) -> Result<(), Failure> {
+        self.pods.iter().try_for_each(|pod| pod.check(&self.consents))
     }
 
     async fn list(&self) -> Result<Value, Failure> {
@@ -200,9 +225,10 @@ impl Drain {
     }
 
     async fn refresh(&mut self) -> Result<(), Failure> {
+        let node = self.api.get_same(&self.node.api_path(), &self.uid).await?;
         for pod in self.list().await?.items("items") {
             if self.pods.iter().all(|known| known.object.uid() != pod.uid()) {
-                self.pods.push(Pod::plan(&self.api, pod.clone()).await?);
+                self.pods.push(Pod::plan(&self.api, &node, pod.clone()).await?);
             }
         }
         Ok(())
@@ -227,7 +253,15 @@ impl Drain {
                 State::Stays(_) => continue,
                 _ if !is_present(pod.object.uid()) => State::Gone,
                 State::Blocked(_, since) if since.elapsed() < EVICTION_INTERVAL => continue,
-                State::Planned | State::Blocked(..) => pod.evict(&self.api).await,
+                State::Planned | State::Blocked(..) => {
+                    // A claim may have been deleted while the eviction waited.
+                    *pod = Pod::plan(&self.api, &node, pod.object.clone()).await?;
+                    pod.check(&self.consents)?;
+                    if matches!(pod.state, State::Stays(_)) {
+                        continue;
+                    }
+                    pod.evict(&self.api).await
+                }
                 _ => continue,
             };
         }

@@ -1,6 +1,16 @@
 //! Formats numbers and times for display.
 
-pub use skiff_diagnosis::format::{age, count, span};
+use jiff::Timestamp;
+pub use skiff_diagnosis::format::{count, some_of, span};
+
+/// Formats the time since `time` as kubectl does, or nothing for `None`.
+pub fn age(time: Option<Timestamp>) -> String {
+    let seconds = time.map(|time| Timestamp::now().as_second() - time.as_second());
+    // This machine's clock may be behind the cluster's.
+    seconds.map_or(String::new(), |seconds| {
+        skiff_resources::age::human(seconds.max(0))
+    })
+}
 
 /// Rounds to one decimal below 10 and to none above.
 fn short(value: f64) -> f64 {

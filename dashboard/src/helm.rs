@@ -12,6 +12,7 @@ use tokio::sync::Semaphore;
 use crate::{
     api::{Api, Failure},
     object::Object as _,
+    secret_filter::SecretFilter,
 };
 
 /// The field selector for Helm's Secrets.
@@ -20,6 +21,7 @@ pub const MAX_OBJECTS: usize = 500;
 const MAX_RECORD_BYTES: u64 = 32 << 20;
 /// Values above this size are shown as JSON, because YAML's indentation can multiply their size.
 const MAX_YAML_BYTES: usize = 64 << 10;
+const MAX_DESCRIPTION_CHARS: usize = 2000;
 const MAX_REVEALED_BYTES: usize = 1 << 20;
 
 #[derive(Default, Deserialize)]
@@ -79,6 +81,16 @@ fn clip(text: &str) -> String {
     format!("{text:.253}")
 }
 
+/// Collects the strings and numbers at any depth.
+fn scalars(value: Value, found: &mut Vec<Value>) {
+    match value {
+        Value::Array(items) => items.into_iter().for_each(|item| scalars(item, found)),
+        Value::Object(fields) => fields.into_values().for_each(|field| scalars(field, found)),
+        Value::String(_) | Value::Number(_) => found.push(value),
+        Value::Null | Value::Bool(_) => {}
+    }
+}
+
 impl Release {
     fn decode(data: &str) -> Option<Self> {
         let packed = BASE64_STANDARD.decode(BASE64_STANDARD.decode(data).ok()?).ok()?;
@@ -90,21 +102,52 @@ impl Release {
         serde_json::from_slice(&json).ok()
     }
 
-    pub fn chart(self) -> Value {
+    /// Returns the first [`MAX_OBJECTS`] documents of the manifest that have `word`. They are only shown, so
+    /// one that does not parse is left out.
+    fn documents(&self, word: &str) -> impl Iterator<Item = Value> {
+        let texts = self
+            .manifest
+            .split("\n---")
+            .filter(move |text| text.contains(word));
+        texts
+            .take(MAX_OBJECTS)
+            .filter_map(|text| Some(skiff_formats::yaml::parse::<Value>(text.as_bytes()).ok()?.0))
+    }
+
+    /// Returns the filter for the release's values and for its Secrets, which may never have been created.
+    fn secret_filter(&self) -> SecretFilter {
+        let mut found = Vec::new();
+        match self.config.as_deref().map(RawValue::get) {
+            Some(values) if values.len() > MAX_REVEALED_BYTES => return SecretFilter::withholding(),
+            Some(values) if let Ok(values) = values.parse() => scalars(values, &mut found),
+            _ => {}
+        }
+        let numbered = found
+            .into_iter()
+            .enumerate()
+            .map(|(index, value)| (index.to_string(), value));
+        let mut secrets = Vec::from_iter(
+            self.documents("Secret")
+                .filter(|object| object["kind"] == "Secret"),
+        );
+        secrets.push(json!({"stringData": Value::from_iter(numbered)}));
+        SecretFilter::new(&secrets)
+    }
+
+    /// Returns the columns of `helm history`. The description of a failed upgrade can quote any value.
+    pub fn summary(self) -> Value {
+        let description = self.secret_filter().apply(&self.info.description, &Value::Null);
         let Metadata {
             name,
             version,
             app_version,
         } = self.chart.metadata;
-        json!({"chart": clip(&format!("{name}-{version}")), "appVersion": clip(&app_version)})
+        json!({"chart": clip(&format!("{name}-{version}")), "appVersion": clip(&app_version),
+            "description": format!("{description:.MAX_DESCRIPTION_CHARS$}")})
     }
 
     /// Returns references to the first [`MAX_OBJECTS`] objects of the manifest.
     pub fn objects(self) -> Value {
-        let documents = self.manifest.split("\n---").take(MAX_OBJECTS);
-        // The list is only shown, so a document that does not parse is left out.
-        let objects =
-            documents.filter_map(|text| Some(skiff_formats::yaml::parse::<Value>(text.as_bytes()).ok()?.0));
         // A template may write a name such as `2024` without quotes.
         let text = |field: &Value| match field {
             Value::Number(number) => Some(clip(&number.to_string())),
@@ -118,14 +161,13 @@ impl Release {
                 json!({"apiVersion": api_version, "kind": kind, "name": name, "namespace": text(&object["metadata"]["namespace"])}),
             )
         };
-        objects.filter_map(reference).collect()
+        self.documents("").filter_map(reference).collect()
     }
 
-    /// Returns a part that may hold passwords. The description of a failed upgrade can quote a Secret.
+    /// Returns a part that may hold passwords.
     pub fn reveal(self, part: &str) -> String {
         let text = match (part, self.config) {
             ("Notes", _) => self.info.notes,
-            ("Description", _) => self.info.description,
             ("Values", Some(values)) => {
                 let json = Some(values.get()).filter(|json| json.len() <= MAX_YAML_BYTES);
                 let yaml = json.and_then(|json| serde_saphyr::to_string(&json.parse::<Value>().ok()?).ok());
@@ -158,6 +200,18 @@ mod tests {
             Release::decode(&BASE64_STANDARD.encode(BASE64_STANDARD.encode(packed)))
         };
         assert!(decode(1000).is_some() && decode(MAX_RECORD_BYTES as usize).is_none());
+    }
+
+    #[test]
+    fn a_description_shows_none_of_the_values() {
+        let record = json!({"config": {"db": [{"password": "hunter2", "pin": 73_519_024}]},
+            "manifest": "---\nkind: Secret\nstringData: {generated: 12345678}",
+            "info": {"description": "Upgrade failed: hunter2, {Value:73519024} and 12345678"}});
+        let release: Release = serde_json::from_str(&record.to_string()).unwrap();
+        assert_eq!(
+            release.summary()["description"],
+            "Upgrade failed: (hidden), {Value:(hidden)} and (hidden)"
+        );
     }
 
     #[test]

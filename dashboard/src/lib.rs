@@ -17,6 +17,8 @@ mod guard;
 mod helm;
 mod live;
 mod logs;
+mod order;
+mod query;
 mod route;
 mod server;
 mod styled;
@@ -25,7 +27,7 @@ mod views;
 
 use std::{convert::Infallible, io, net::Ipv4Addr, sync::Arc};
 
-use skiff_diagnosis::{api, object};
+use skiff_diagnosis::{api, object, secret_filter};
 use tokio::net::TcpListener;
 
 pub use crate::cache::ForwardedAddresses;

@@ -17,7 +17,7 @@ use crate::{
     styled::LogStyler,
 };
 
-const TAIL_LINES: &str = "1000";
+pub const TAIL_LINES: &str = "1000";
 /// A line above this length is sent in pieces.
 const MAX_LINE_BYTES: u64 = 16 << 10;
 const MAX_QUEUED_LINES: usize = 256;

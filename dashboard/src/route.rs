@@ -119,6 +119,11 @@ impl Route {
         )
     }
 
+    /// Returns the URL of another tab of this page. The search and the order are those of one tab.
+    pub fn with_tab(&self, tab: &str) -> String {
+        url(&self.path, [("ns", self.get("ns")), ("tab", tab)])
+    }
+
     /// Returns the URL of another page with the same namespace filter.
     pub fn to(&self, path: &str) -> String {
         url(path, [("ns", self.get("ns"))])

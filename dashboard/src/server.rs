@@ -120,6 +120,7 @@ async fn dispatch(app: Arc<App>, peer: SocketAddr, request: Request) -> Result<R
     let route = || Route::parse(Route::parse(&head.uri.to_string()).get("url"));
     let api = &app.cache.cluster.api;
     Ok(match (&head.method, path) {
+        (&Method::GET, "/api/token") => whole(TEXT, "valid"),
         (&Method::GET, "/api/page") => page(LivePage::new(app, route())),
         (&Method::GET, "/api/log") => log(app, route()),
         (&Method::GET, "/api/download") => download(&app, &route()).await?,
@@ -336,7 +337,7 @@ async fn drain(api: &Api, body: Incoming) -> Result<Response, Refusal> {
     let Some(consents) = consents else {
         return Ok(whole(TEXT, line(dialogs::drain_plan(&drain))));
     };
-    drain.start(&consents).await?;
+    drain.start(consents).await?;
     let first = line(dialogs::drain_progress(&drain));
     let rest = stream::unfold(drain, move |mut drain| async move {
         if drain.is_over() {

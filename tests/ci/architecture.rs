@@ -20,7 +20,7 @@ const MAY_USE: [(&str, &[&str]); 6] = [
     ("netns-proxy", &["lib", "runtime/sys"]),
     ("node-agent", &["lib", "runtime", "netns-proxy"]),
     ("control", &["lib"]),
-    // The dashboard shows a CronJob's next run, and computes it with the server's parser.
+    // The dashboard answers with the server's code: selectors, table cells, schedules and drains.
     ("dashboard", &["lib", "control/resources"]),
 ];
 

@@ -1,25 +1,13 @@
 //! Remedies for pods that name the container, object or value in question. `remedies` has the general ones.
 
 use serde_json::Value;
+use skiff_protocol::messages::{PullBackOff, StartFailure};
 
 use super::{Case, Subject, Text, addresses};
 use crate::{
     api::SERVICES,
     object::{Object as _, containers, needs_endpoints, ready_endpoints, service_selects},
 };
-
-/// Each row has a part of the kubelet's message for a container that cannot be created, and the remedy.
-#[rustfmt::skip]
-const REFUSALS: [(&str, &str); 8] = [
-    ("runAsNonRoot and image will run as root", "Set securityContext.runAsUser of container {container} to a UID other than 0, such as 65534. If the image needs root, remove runAsNonRoot."),
-    ("runAsNonRoot and image has non-numeric user", "Set securityContext.runAsUser of container {container} to the UID of the image's user, because runAsNonRoot cannot check a name."),
-    ("runAsUser breaks non-root policy", "Change runAsUser of container {container} from 0 to another UID, such as 65534. If the image needs root, remove runAsNonRoot."),
-    ("has no range in /etc/subuid", "Give the node's user subordinate IDs with the commands that `skiff check` prints there, or set runAsUser and runAsGroup of container {container} to 0."),
-    ("no matching entries in passwd file", "Set securityContext.runAsUser of container {container} to a UID, or add that user to the image."),
-    ("no matching entries in group file", "Set securityContext.runAsUser and runAsGroup of container {container} to numbers, or add that group to the image."),
-    ("AppArmor profile \"skiff-default\" is not loaded", "Load the profile with the command that `skiff check` prints on the pod's node."),
-    ("no command specified", "Give container {container} a command, because its image has none."),
-];
 
 fn spec<'a>(pod: &'a Value, status: &Value) -> &'a Value {
     let found = containers(pod).find(|container| container["name"] == status["name"]);
@@ -30,10 +18,11 @@ fn spec<'a>(pod: &'a Value, status: &Value) -> &'a Value {
 pub fn for_waiting(pod: &Subject, status: &Value, message: &str) -> Option<Text> {
     let own_image = spec(&pod.object, status).text("image");
     let image = named_image(&pod.object, own_image, message);
+    let values = [("container", status.text("name")), ("image", image)];
+    if let Some(remedy) = StartFailure::find(message).and_then(|failure| for_failure(pod, failure, &values)) {
+        return Some(remedy);
+    }
     let template = match status.text("state.waiting.reason") {
-        _ if message.contains("this node's copy was pulled with a Secret") => {
-            "Add a Secret with the login for {image} to the pod's imagePullSecrets."
-        }
         "ErrImagePull" | "ImagePullBackOff" => {
             "Check the name and tag of {image}, and the pod's imagePullSecrets. Import a local image with `skiff image import`."
         }
@@ -43,18 +32,15 @@ pub fn for_waiting(pod: &Subject, status: &Value, message: &str) -> Option<Text>
         "ErrImageNeverPull" => {
             "Import {image} with `skiff image import`, or set imagePullPolicy of container {container} to IfNotPresent."
         }
-        _ => match REFUSALS.iter().find(|(part, _)| message.contains(part)) {
-            Some((_, template)) => template,
-            None => return for_missing_reference(pod, message),
-        },
+        _ => return None,
     };
-    Some(pod.fill(template, &[("container", status.text("name")), ("image", image)]))
+    Some(pod.fill(template, &values))
 }
 
 /// Returns the image that a container's message is about, which is its own or that of an image volume.
 fn named_image<'a>(pod: &'a Value, own_image: &'a str, message: &str) -> &'a str {
     // A back-off names the container's image before its cause.
-    let cause = message.rsplit("ErrImagePull: ").next().unwrap_or(message);
+    let cause = PullBackOff::find(message).map_or(message, |back_off| back_off.cause);
     let volumes = pod.items("spec.volumes").iter();
     let of_volumes = volumes.filter_map(|volume| volume.at("image.reference").as_str());
     let named = of_volumes
@@ -66,39 +52,79 @@ fn named_image<'a>(pod: &'a Value, own_image: &'a str, message: &str) -> &'a str
 
 /// Returns the remedy for a pod that a warning holds back, if its message allows an exact one.
 pub fn for_warning(pod: &Subject, reason: &str, message: &str) -> Option<Text> {
-    match reason {
-        "FailedMount" => for_missing_reference(pod, message),
-        "FailedCreatePodSandBox" if message.contains("hostUsers: false") => Some(
-            "Remove hostUsers from the pod, or give it a nodeSelector for a node that runs as root.".into(),
-        ),
-        _ => None,
+    if !matches!(reason, "FailedMount" | "FailedCreatePodSandBox") {
+        return None;
     }
+    for_failure(
+        pod,
+        StartFailure::find(message)?,
+        &[("image", "the volume's image")],
+    )
 }
 
-/// Returns the remedy if the kubelet's message names a Secret, a ConfigMap or a key that does not exist.
-fn for_missing_reference(pod: &Subject, message: &str) -> Option<Text> {
-    let missing = |kind: &str| {
-        let (_, rest) = message.split_once(&format!("{kind} \""))?;
-        Some(rest.split_once("\" not found")?.0)
-    };
-    if let Some(name) = missing("secret") {
-        let template = "Create the Secret with `kubectl create secret generic {name} -n {namespace} \
-                        --from-literal=KEY=VALUE`, or correct its name in the pod.";
-        return Some(pod.fill(template, &[("name", name)]));
-    }
-    if let Some(name) = missing("configmap") {
-        let template = "Create the ConfigMap with `kubectl create configmap {name} -n {namespace} \
-                        --from-literal=KEY=VALUE`, or correct its name in the pod.";
-        return Some(pod.fill(template, &[("name", name)]));
-    }
-    let (key, source) = match message.split_once("couldn't find key ") {
-        Some((_, rest)) => rest.split_once(" in ")?,
-        None => {
-            let (_, rest) = message.split_once("references non-existent ")?;
-            (rest.split_once(" key: ")?.1, "the volume's source")
+/// Returns the remedy for a failure to start. `values` name the container and its image.
+fn for_failure(pod: &Subject, failure: StartFailure, values: &[(&str, &str)]) -> Option<Text> {
+    let template = match failure {
+        StartFailure::RootImage => {
+            "Set securityContext.runAsUser of container {container} to a UID other than 0, such as 65534. If the image needs root, remove runAsNonRoot."
+        }
+        StartFailure::NonNumericUser(_) => {
+            "Set securityContext.runAsUser of container {container} to the UID of the image's user, because runAsNonRoot cannot check a name."
+        }
+        StartFailure::RunAsRoot => {
+            "Change runAsUser of container {container} from 0 to another UID, such as 65534. If the image needs root, remove runAsNonRoot."
+        }
+        StartFailure::NoSubordinateIds => {
+            "Give the node's user subordinate IDs with the commands that `skiff check` prints there, or set runAsUser and runAsGroup of container {container} to 0."
+        }
+        StartFailure::UnknownUser(_) => {
+            "Set securityContext.runAsUser of container {container} to a UID, or add that user to the image."
+        }
+        StartFailure::UnknownGroup(_) => {
+            "Set securityContext.runAsUser and runAsGroup of container {container} to numbers, or add that group to the image."
+        }
+        StartFailure::DefaultProfileNotLoaded => {
+            "Load the profile with the command that `skiff check` prints on the pod's node."
+        }
+        StartFailure::NoCommand => "Give container {container} a command, because its image has none.",
+        StartFailure::ImageNeedsCredentials => {
+            "Add a Secret with the login for {image} to the pod's imagePullSecrets."
+        }
+        StartFailure::UserNamespaceNeedsRoot => {
+            "Remove hostUsers from the pod, or give it a nodeSelector for a node that runs as root."
+        }
+        StartFailure::NotFound { kind, name } => {
+            let template = match kind {
+                "secret" => {
+                    "Create the Secret with `kubectl create secret generic {name} -n {namespace} \
+                             --from-literal=KEY=VALUE`, or correct its name in the pod."
+                }
+                "configmap" => {
+                    "Create the ConfigMap with `kubectl create configmap {name} -n {namespace} \
+                                --from-literal=KEY=VALUE`, or correct its name in the pod."
+                }
+                _ => return None,
+            };
+            return Some(pod.fill(template, &[("name", name)]));
+        }
+        StartFailure::MissingVariableKey {
+            key,
+            kind,
+            namespace,
+            name,
+        } => {
+            return Some(
+                format!("Add the key {key} to {kind} {namespace}/{name}, or correct the key in the pod.")
+                    .into(),
+            );
+        }
+        StartFailure::MissingVolumeKey { key, .. } => {
+            return Some(
+                format!("Add the key {key} to the volume's source, or correct the key in the pod.").into(),
+            );
         }
     };
-    Some(format!("Add the key {key} to {source}, or correct the key in the pod.").into())
+    Some(pod.fill(template, values))
 }
 
 /// Returns the remedy for a container that has exited. `cause` is the reason whose general remedy applies.

@@ -1,22 +1,28 @@
-//! Requests to the API server, and the paths of its resources.
+//! Requests to the API server, and the paths of its resources. The text of every error and warning passes a
+//! [`SecretFilter`] here.
 
-use std::{borrow::Cow, error::Error as _, pin::Pin, time::Duration};
+use std::{borrow::Cow, collections::HashMap, error::Error as _, pin::Pin, sync::Arc, time::Duration};
 
 use futures::AsyncBufRead;
 use http::{Method, Request, StatusCode, header};
+use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
+use tokio::time::Instant;
 use url::form_urlencoded;
 
 pub use self::built_in::*;
+use crate::{
+    json::{Object as _, messages},
+    secret_filter::{self, SecretFilter},
+};
 
 /// The media type of JSON.
 pub const JSON: &str = "application/json";
 /// The media type of a JSON merge patch.
 pub const MERGE_PATCH: &str = "application/merge-patch+json";
-/// Asks for the columns that `kubectl get` prints.
-pub const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+const FILTER_LIFETIME: Duration = Duration::from_secs(2);
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,7 +54,10 @@ impl Failure {
 impl From<kube::Error> for Failure {
     fn from(error: kube::Error) -> Self {
         if let kube::Error::Api(status) = error {
-            return Self::of_status(status.code, status.message);
+            return Self::of_status(
+                status.code,
+                SecretFilter::default().apply(&status.message, &Value::Null),
+            );
         }
         let cause = std::iter::successors(error.source(), |&cause| cause.source()).last();
         Self::Unreachable(cause.map_or_else(|| error.to_string(), ToString::to_string))
@@ -117,6 +126,7 @@ mod built_in {
     pub static SERVICES: Resource = built_in("", "v1", "services");
     pub static SLICES: Resource = built_in("discovery.k8s.io", "v1", "endpointslices");
     pub static STATEFUL_SETS: Resource = built_in("apps", "v1", "statefulsets");
+    pub static VOLUMES: Resource = built_in("", "v1", "persistentvolumes");
 }
 
 impl Resource {
@@ -184,17 +194,29 @@ impl Reply {
 
 /// A client that exchanges untyped JSON with the API server. Every request but a stream has a timeout.
 #[derive(Clone)]
-pub struct Api(kube::Client);
+pub struct Api {
+    client: kube::Client,
+    /// The filters of the namespaces of recent errors, so that a batch of errors lists their Secrets once.
+    recent_filters: Arc<Mutex<HashMap<String, RecentFilter>>>,
+}
+
+struct RecentFilter {
+    built: Instant,
+    filter: Arc<SecretFilter>,
+}
 
 impl Api {
     /// Wraps a configured client.
     pub fn new(client: kube::Client) -> Self {
-        Self(client)
+        Self {
+            client,
+            recent_filters: Arc::default(),
+        }
     }
 
     /// Returns the namespace of the kubeconfig context.
     pub fn default_namespace(&self) -> &str {
-        self.0.default_namespace()
+        self.client.default_namespace()
     }
 
     /// Gets a JSON document.
@@ -205,7 +227,7 @@ impl Api {
     /// Gets a JSON document in the representation that `accept` names.
     pub async fn get_as(&self, path: &str, accept: &str) -> Result<Value, Failure> {
         let request = Request::get(path).header(header::ACCEPT, accept);
-        in_time(self.0.request(build(request, Vec::new())?)).await
+        in_time(self.client.request(build(request, Vec::new())?)).await
     }
 
     /// Gets an object, and fails unless it still has the `uid` that the user saw.
@@ -245,8 +267,8 @@ impl Api {
             .uri(path)
             .header(header::CONTENT_TYPE, media);
         let request = build(request, body.to_string().into())?.map(Into::into);
-        in_time(async {
-            let (head, body) = self.0.send(request).await?.into_parts();
+        let mut reply = in_time(async {
+            let (head, body) = self.client.send(request).await?.into_parts();
             let warnings = head.headers.get_all(header::WARNING).iter().map(|value| {
                 let text = String::from_utf8_lossy(value.as_bytes());
                 serde_json::from_str(text.trim_start_matches("299 - ")).unwrap_or_else(|_| text.into_owned())
@@ -258,12 +280,75 @@ impl Api {
                 body: serde_json::from_slice(&body.collect_bytes().await?).unwrap_or_default(),
             })
         })
-        .await
+        .await?;
+        let mut texts = Vec::from_iter(&mut reply.warnings);
+        if !reply.status.is_success() {
+            texts.extend(messages(&mut reply.body));
+        }
+        let (namespace, is_secret) = namespace_of_write(path);
+        if !texts.is_empty() {
+            let own = if is_secret {
+                self.filter_of_secret(path, body).await
+            } else {
+                SecretFilter::default()
+            };
+            let others = self.filter_of_namespace(namespace).await;
+            for text in texts {
+                *text = others.apply(&own.apply(text, body), body);
+            }
+        }
+        if is_secret && reply.status.is_success() && !path.contains("dryRun=") {
+            self.recent_filters.lock().remove(namespace);
+        }
+        Ok(reply)
+    }
+
+    /// Returns the filter for the Secret that a write has sent, and for the one at its path.
+    async fn filter_of_secret(&self, path: &str, sent: &Value) -> SecretFilter {
+        let path = path.split('?').next().unwrap_or(path);
+        // A creation has the path of the collection.
+        if path.rsplit('/').nth(2) == Some("namespaces") {
+            return SecretFilter::new([sent]);
+        }
+        match self.get(path).await {
+            Ok(stored) => SecretFilter::new([sent, &stored]),
+            Err(Failure::Forbidden(_) | Failure::NotFound(_)) => SecretFilter::new([sent]),
+            Err(_) => SecretFilter::withholding(),
+        }
+    }
+
+    async fn filter_of_namespace(&self, namespace: &str) -> Arc<SecretFilter> {
+        if namespace.is_empty() {
+            return Arc::default();
+        }
+        let recent = {
+            let mut filters = self.recent_filters.lock();
+            filters.retain(|_, recent| recent.built.elapsed() < FILTER_LIFETIME);
+            filters.get(namespace).map(|recent| recent.filter.clone())
+        };
+        if let Some(filter) = recent {
+            return filter;
+        }
+        let path = url(
+            &SECRETS.collection(namespace),
+            [("fieldSelector", secret_filter::FIELDS)],
+        );
+        let filter = Arc::new(match self.get(&path).await {
+            Ok(list) => SecretFilter::new(list.items("items")),
+            Err(Failure::Forbidden(_) | Failure::NotFound(_)) => SecretFilter::default(),
+            Err(_) => SecretFilter::withholding(),
+        });
+        let recent = RecentFilter {
+            built: Instant::now(),
+            filter: filter.clone(),
+        };
+        self.recent_filters.lock().insert(namespace.into(), recent);
+        filter
     }
 
     /// Opens an exec session.
     pub async fn connect(&self, path: &str) -> Result<kube::client::Connection, Failure> {
-        in_time(self.0.connect(build(Request::get(path), Vec::new())?)).await
+        in_time(self.client.connect(build(Request::get(path), Vec::new())?)).await
     }
 
     /// Opens a watch or a log.
@@ -274,8 +359,19 @@ impl Api {
     ) -> Result<Pin<Box<dyn AsyncBufRead + Send>>, Failure> {
         let request = Request::get(path).header(header::ACCEPT, accept);
         Ok(Box::pin(
-            self.0.request_stream(build(request, Vec::new())?).await?,
+            self.client.request_stream(build(request, Vec::new())?).await?,
         ))
+    }
+}
+
+/// Returns the namespace that a path is in, or an empty one, and whether the path leads to its Secrets.
+fn namespace_of_write(path: &str) -> (&str, bool) {
+    let segments = path
+        .split(['/', '?'])
+        .skip_while(|segment| *segment != "namespaces");
+    match Vec::from_iter(segments)[..] {
+        [_, namespace, plural, ..] => (namespace, plural == SECRETS.plural),
+        _ => ("", false),
     }
 }
 

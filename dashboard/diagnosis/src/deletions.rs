@@ -8,7 +8,7 @@ use super::{Case, Report, Subject, Text, is_recent};
 use crate::{
     api::{CLAIMS, NAMESPACES, PODS},
     format,
-    object::{Object as _, Tone, claim_names, plain},
+    object::{Object as _, Tone, claim_users, plain},
 };
 
 /// The conditions with which a namespace says that its controller fails.
@@ -178,9 +178,7 @@ fn release(case: &Case, subject: &Subject) -> Text {
     }
     if subject.resource == CLAIMS {
         let pods = case.evidence.list(&PODS, object.namespace()).unwrap_or_default();
-        let users = pods
-            .within(object.namespace())
-            .filter(|pod| claim_names(pod).any(|name| name == object.name()));
+        let users = claim_users(object, pods.iter());
         let users = Vec::from_iter(users.map(|pod| pod.name().to_owned()));
         if !users.is_empty() {
             return format!(

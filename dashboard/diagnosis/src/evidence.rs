@@ -11,9 +11,10 @@ use serde_json::Value;
 
 use super::Subject;
 use crate::{
-    api::{EVENTS, Failure, JSON, NODES, Resource, SLICES},
-    cache::{Cache, Collection, Snapshot},
+    api::{EVENTS, Failure, JOBS, NODES, Resource, SLICES},
+    cache::{Cache, Collection, Representation, Snapshot},
     object::{Object as _, event_time, slice_service},
+    outdated::is_past,
 };
 
 /// The most nodes that one check queries.
@@ -87,7 +88,10 @@ impl<'a> Evidence<'a> {
     pub fn list(&self, resource: &Resource, namespace: &str) -> Option<Arc<Collection>> {
         let fields = if *resource == EVENTS { "type=Warning" } else { "" };
         let path = resource.collection(self.widen(namespace));
-        self.read(&resource.plural, self.cache.collection(&path, fields, JSON))
+        self.read(
+            &resource.plural,
+            self.cache.collection(&path, fields, Representation::Objects),
+        )
     }
 
     /// Returns the objects of a kind that `wanted` accepts, or none if the cluster does not serve the kind.
@@ -126,7 +130,7 @@ impl<'a> Evidence<'a> {
         let kinds = self.read("discovery", self.cache.kinds()).unwrap_or_default();
         let is_forbidden = kinds.get(group, kind).is_some_and(|kind| {
             let path = kind.resource.collection(self.widen(namespace));
-            let failure = self.cache.collection(&path, "", JSON).failure;
+            let failure = self.cache.collection(&path, "", Representation::Objects).failure;
             matches!(failure, Some(Failure::Forbidden(_)))
         });
         if is_forbidden {
@@ -171,7 +175,8 @@ impl<'a> Evidence<'a> {
             .max_by_key(|event| event_time(event))
     }
 
-    /// Returns an object's warning events. Those of a cluster-scoped object are in the namespace `default`.
+    /// Returns an object's warning events, without those that its state has outdated. Those of a
+    /// cluster-scoped object are in the namespace `default`.
     pub fn warnings(&self, object: &Value) -> Vec<Arc<Value>> {
         let namespace = match object.namespace() {
             "" => "default",
@@ -180,7 +185,9 @@ impl<'a> Evidence<'a> {
         // The key includes the namespace, so that one tenant's event cannot explain another tenant's object.
         let key_of = |event: &Value| [event.namespace(), event.text("involvedObject.uid")].join("/");
         let key = [namespace, object.uid()].join("/");
-        self.group(&EVENTS, namespace, key_of, &key).unwrap_or_default()
+        let mut events = self.group(&EVENTS, namespace, key_of, &key).unwrap_or_default();
+        events.retain(|event| !is_past(object, event, || self.list(&JOBS, namespace)));
+        events
     }
 
     /// Returns a collection with the warning events of a namespace.

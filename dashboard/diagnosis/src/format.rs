@@ -23,7 +23,7 @@ pub fn count(number: usize, noun: &str) -> String {
 }
 
 /// Joins the first few names, and counts the others.
-pub(crate) fn some_of(names: &[String]) -> String {
+pub fn some_of(names: &[String]) -> String {
     match names.split_at_checked(MAX_NAMED) {
         Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
         _ => names.join(", "),

@@ -20,16 +20,19 @@ mod evidence;
 pub mod format;
 mod health;
 mod history;
+mod json;
 mod logs;
 pub mod object;
 mod once;
 mod other_kinds;
+mod outdated;
 mod pods;
 mod policies;
 mod ports;
 mod remedies;
 mod routes;
 mod scope;
+pub mod secret_filter;
 mod services;
 mod text;
 mod warnings;
@@ -153,6 +156,23 @@ impl Problem {
     }
 }
 
+/// A remark on a state that is no problem.
+pub struct Note {
+    /// The remark.
+    pub text: Text,
+    /// The object whose event or log the text quotes.
+    pub quoted: Option<Arc<Value>>,
+}
+
+impl<T: Into<Text>> From<T> for Note {
+    fn from(text: T) -> Self {
+        Self {
+            text: text.into(),
+            quoted: None,
+        }
+    }
+}
+
 /// The conclusion of a [`Report`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -172,7 +192,7 @@ pub struct Report {
     /// The problems that were found.
     pub problems: Vec<Problem>,
     /// Notes on states that look like problems but are harmless.
-    pub notes: Vec<Text>,
+    pub notes: Vec<Note>,
     /// The evidence that could not be read, each with the cause.
     pub unchecked: Vec<String>,
     /// The evidence that has not arrived yet.
@@ -202,8 +222,14 @@ impl Report {
         }
     }
 
-    fn note(&mut self, note: impl Into<Text>) {
+    fn note(&mut self, note: impl Into<Note>) {
         self.notes.push(note.into());
+    }
+
+    /// Adds a note that quotes an event or a log of `subject`.
+    fn quote(&mut self, subject: &Subject, text: Text) {
+        let quoted = Some(subject.object.clone());
+        self.notes.push(Note { text, quoted });
     }
 
     /// Adds a problem that a condition or an event tells of.
@@ -354,6 +380,8 @@ pub fn of_object(cache: &Cache, root: &Subject) -> Report {
     .check()
 }
 
+#[cfg(test)]
+mod cause_tests;
 #[cfg(test)]
 mod remedy_tests;
 #[cfg(test)]

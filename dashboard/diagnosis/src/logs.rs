@@ -123,7 +123,10 @@ pub fn check_ready(case: &Case, report: &mut Report) {
             let advice = policy
                 .or(dns_setting(&subject.object, advice))
                 .unwrap_or(Text::marked(advice));
-            report.note(Text::from(format!("{title} is ready, but its log has \"{clue}\". ")) + advice);
+            report.quote(
+                subject,
+                Text::from(format!("{title} is ready, but its log has \"{clue}\". ")) + advice,
+            );
         }
     }
 }
@@ -168,10 +171,12 @@ fn summarize(log: &str) -> Option<Value> {
         let (at, advice) = CLUES
             .iter()
             .find_map(|(texts, advice)| Some((position(texts)?, advice)))?;
-        Some((
-            shorten(&line[line.floor_char_boundary(at.saturating_sub(CLUE_LEAD_BYTES))..]),
-            advice,
-        ))
+        let mut start = line.floor_char_boundary(at.saturating_sub(CLUE_LEAD_BYTES));
+        if start > 0 {
+            // The filter for Secrets would not recognize the rest of a password.
+            start += line[start..at].find(char::is_whitespace).unwrap_or(at - start);
+        }
+        Some((shorten(&line[start..]), advice))
     });
     let (clue, advice) = found.unzip();
     Some(json!({"last": lines.first().map(|line| shorten(line)), "clue": clue, "advice": advice}))

@@ -1,119 +1,22 @@
-//! Reading API objects as JSON. A missing or mistyped field reads as empty, so no object can break a page.
+//! The facts and states of API objects, which are read as JSON.
 
 use jiff::Timestamp;
 use serde_json::Value;
-use skiff_formats::quantity::Quantity;
 use skiff_protocol::gateway::SERVICE_ANNOTATION;
 use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 pub use skiff_protocol::selector::matches_json as selects;
 use skiff_protocol::sleep::{CONDITION, Reason, SAVED_REPLICAS};
 
 use crate::api::{PODS, Resource};
+pub use crate::json::{Object, containers, is_message, messages, plain};
 
 /// The API group of the Gateway API.
 pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
 /// The route kinds of the Gateway API.
 pub const ROUTE_KINDS: [&str; 5] = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "UDPRoute"];
 
-/// Field access by dotted path.
-pub trait Object {
-    /// Returns the field at `path`, or null.
-    fn at(&self, path: &str) -> &Value;
-
-    /// Reads a string.
-    fn text(&self, path: &str) -> &str {
-        self.at(path).as_str().unwrap_or_default()
-    }
-
-    /// Reads an integer.
-    fn int(&self, path: &str) -> i64 {
-        self.at(path).as_i64().unwrap_or_default()
-    }
-
-    /// Whether the field is `true`.
-    fn is(&self, path: &str) -> bool {
-        self.at(path) == true
-    }
-
-    /// Reads an array.
-    fn items(&self, path: &str) -> &[Value] {
-        self.at(path).as_array().map_or(&[], Vec::as_slice)
-    }
-
-    /// Reads a map.
-    fn entries(&self, path: &str) -> impl Iterator<Item = (&String, &Value)> {
-        self.at(path).as_object().into_iter().flatten()
-    }
-
-    /// Reads an RFC 3339 timestamp.
-    fn time(&self, path: &str) -> Option<Timestamp> {
-        self.at(path).as_str()?.parse().ok()
-    }
-
-    /// Reads a quantity in base units: cores or bytes.
-    fn quantity(&self, path: &str) -> f64 {
-        Quantity::from_value(self.at(path)).map_or(0.0, |quantity| quantity.ratio(Quantity::units(1)))
-    }
-
-    /// Returns the object's name.
-    fn name(&self) -> &str {
-        self.text("metadata.name")
-    }
-
-    /// Returns the object's namespace, which is empty for a cluster-scoped object.
-    fn namespace(&self) -> &str {
-        self.text("metadata.namespace")
-    }
-
-    /// Returns the object's UID.
-    fn uid(&self) -> &str {
-        self.text("metadata.uid")
-    }
-
-    /// Returns `namespace/name`.
-    fn key(&self) -> String {
-        format!("{}/{}", self.namespace(), self.name())
-    }
-
-    /// Whether the object has a deletion timestamp.
-    fn is_deleting(&self) -> bool {
-        !self.at("metadata.deletionTimestamp").is_null()
-    }
-
-    /// Returns the condition of this type if it has this status.
-    fn condition(&self, kind: &str, status: &str) -> Option<&Value> {
-        let conditions = self.items("status.conditions");
-        conditions
-            .iter()
-            .find(|c| c["type"] == kind && c["status"] == status)
-    }
-
-    /// Whether the condition `Ready` is true.
-    fn is_ready(&self) -> bool {
-        self.condition("Ready", "True").is_some()
-    }
-
-    /// Returns the owner reference of the controller.
-    fn controller(&self) -> Option<&Value> {
-        let owners = self.items("metadata.ownerReferences");
-        owners.iter().find(|owner| owner.is("controller"))
-    }
-}
-
-impl Object for Value {
-    fn at(&self, path: &str) -> &Value {
-        skiff_formats::json::get(self, path).unwrap_or(&Value::Null)
-    }
-}
-
-/// Returns a string as it is, null as nothing and anything else as JSON.
-pub fn plain(value: &Value) -> String {
-    match value {
-        Value::String(text) => text.clone(),
-        Value::Null => String::new(),
-        other => other.to_string(),
-    }
-}
+/// The annotation of a Job that a user has started from a CronJob. Its value is `manual`.
+pub const MANUAL_RUN: &str = "cronjob.kubernetes.io/instantiate";
 
 /// Returns the field selector for one name.
 pub fn name_selector(name: &str) -> String {
@@ -142,13 +45,6 @@ pub fn container_statuses(pod: &Value) -> impl Iterator<Item = &Value> {
     init.iter().chain(pod.items("status.containerStatuses"))
 }
 
-/// Returns a pod's init containers, then its other containers.
-pub fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
-    pod.items("spec.initContainers")
-        .iter()
-        .chain(pod.items("spec.containers"))
-}
-
 /// Returns why a container cannot run, unless it runs or is starting normally.
 pub fn container_failure(status: &Value) -> Option<&str> {
     if status.int("state.terminated.exitCode") != 0 {
@@ -168,6 +64,16 @@ pub fn claim_names(pod: &Value) -> impl Iterator<Item = String> {
             .at("persistentVolumeClaim.claimName")
             .as_str()
             .map(str::to_owned)
+    })
+}
+
+/// Returns the pods among `pods` that use a claim.
+pub fn claim_users<'a>(
+    claim: &'a Value,
+    pods: impl Iterator<Item = &'a Value>,
+) -> impl Iterator<Item = &'a Value> {
+    pods.filter(|pod| {
+        pod.namespace() == claim.namespace() && claim_names(pod).any(|name| name == claim.name())
     })
 }
 
@@ -220,6 +126,15 @@ pub fn event_time(event: &Value) -> Option<Timestamp> {
         "metadata.creationTimestamp",
     ];
     fields.iter().find_map(|field| event.time(field))
+}
+
+/// Returns the name of the container that an event is about.
+pub fn container_of(event: &Value) -> Option<&str> {
+    event
+        .text("involvedObject.fieldPath")
+        .split_once('{')?
+        .1
+        .strip_suffix('}')
 }
 
 /// Returns `namespace/name` of the Service that an EndpointSlice belongs to.
@@ -315,6 +230,8 @@ pub struct IngressRule<'a> {
     pub host: &'a str,
     /// The request path.
     pub path: &'a str,
+    /// The `pathType`, which is empty for the default backend.
+    pub path_type: &'a str,
     /// The name of the backend Service.
     pub service: &'a str,
     /// The Service's port, as an object with `number` or `name`.
@@ -322,6 +239,11 @@ pub struct IngressRule<'a> {
 }
 
 impl IngressRule<'_> {
+    /// Whether this is the default backend.
+    pub fn is_default(&self) -> bool {
+        self.path_type.is_empty()
+    }
+
     /// Whether `ingress` has a TLS entry for this rule's host.
     pub fn has_tls(&self, ingress: &Value) -> bool {
         let mut lists = ingress.items("spec.tls").iter().map(|tls| tls.items("hosts"));
@@ -343,6 +265,7 @@ pub fn ingress_rules(ingress: &Value) -> impl Iterator<Item = IngressRule<'_>> {
     let default = IngressRule {
         host: "",
         path: "",
+        path_type: "",
         service: ingress.text("spec.defaultBackend.service.name"),
         port: ingress.at("spec.defaultBackend.service.port"),
     };
@@ -350,6 +273,7 @@ pub fn ingress_rules(ingress: &Value) -> impl Iterator<Item = IngressRule<'_>> {
         rule.items("http.paths").iter().map(|path| IngressRule {
             host: rule.text("host"),
             path: path.text("path"),
+            path_type: path.text("pathType"),
             service: path.text("backend.service.name"),
             port: path.at("backend.service.port"),
         })

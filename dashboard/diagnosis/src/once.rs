@@ -140,7 +140,7 @@ fn describe(mut report: Report, scope: &str) -> Diagnosis {
         lines.extend(problem.related.iter().map(|finding| format!("  Also: {finding}")));
         lines.push(format!("  Try: {}", problem.remedy));
     }
-    lines.extend(report.notes.iter().map(ToString::to_string));
+    lines.extend(report.notes.iter().map(|note| note.text.to_string()));
     report
         .unchecked
         .extend(report.loading.iter().map(|what| format!("{what} (timed out)")));

@@ -2,15 +2,23 @@
 
 use std::collections::HashMap;
 
+use jiff::Timestamp;
 use serde_json::Value;
+use skiff_protocol::messages::FailedProbe;
 
-use super::{Case, Report, Subject, Text, advice, is_recent, logs::Logs, ports::Ports};
+use super::{Case, Report, STARTUP_SECONDS, Subject, Text, advice, is_recent, logs::Logs, ports::Ports};
 use crate::{
     api::PODS,
     format,
-    object::{Object as _, Tone, container_failure, container_statuses, event_time, pod_state, pod_status},
+    object::{
+        Object as _, Tone, container_failure, container_of, container_statuses, event_time, pod_state,
+        pod_status,
+    },
     remedies::{self, WarningLifetime, look_up},
 };
+
+/// After a run of this length, a kubelet no longer counts an exit as part of a crash loop.
+const BACK_OFF_RESET_SECONDS: i64 = 600;
 
 pub fn check(case: &Case, report: &mut Report) {
     let ports = Ports::read(case);
@@ -29,7 +37,7 @@ pub fn check(case: &Case, report: &mut Report) {
             );
         }
         let fault = ports.fault(pod, &mut unused);
-        let crash = container_statuses(pod).find_map(|status| Some((status, crash(status)?)));
+        let crash = container_statuses(pod).find_map(|status| Some((status, crash(case, pod, status)?)));
         // The exit code does not show that an eviction or a deadline ended the pod.
         let was_ended = pod.at("status.phase") == "Failed" && !pod.text("status.reason").is_empty();
         let (tone, reason) = match (pod_state(pod), &fault) {
@@ -89,7 +97,7 @@ pub fn check(case: &Case, report: &mut Report) {
     }
     report
         .notes
-        .extend(unused.filter(|_| case.root.is_some()).map(Text::from));
+        .extend(unused.filter(|_| case.root.is_some()).map(Into::into));
     if starting > 0 {
         report.note(format!("Still starting: {}.", format::count(starting, "pod")));
     }
@@ -102,26 +110,56 @@ fn title(pod: &Value, status: &Value) -> String {
     format!("{kind} {}", status.text("name"))
 }
 
-/// Returns the exit of a container that has failed or is in a crash loop, also during the loop's short runs.
-fn crash(status: &Value) -> Option<&Value> {
-    let last = status.at("lastState.terminated");
-    let is_between_crashes = status.int("restartCount") > 1
-        && last.int("exitCode") != 0
-        && is_recent(status.time("state.running.startedAt"));
+/// Returns the exit of a container that has failed or is in a crash loop, also during the loop's runs.
+fn crash<'a>(case: &Case, pod: &Value, status: &'a Value) -> Option<&'a Value> {
     if status.int("state.terminated.exitCode") != 0 {
-        Some(status.at("state.terminated"))
-    } else {
-        (last.is_object() && (is_between_crashes || status.at("state.waiting.reason") == "CrashLoopBackOff"))
-            .then_some(last)
+        return Some(status.at("state.terminated"));
     }
+    let last = status.at("lastState.terminated");
+    let is_looping =
+        status.at("state.waiting.reason") == "CrashLoopBackOff" || may_crash_again(case, pod, status);
+    (last.is_object() && is_looping).then_some(last)
+}
+
+/// Whether a running container has crashed, and has not yet clearly outlasted that run. A single failure at
+/// the start does not count, because many programs exit until their database is up.
+fn may_crash_again(case: &Case, pod: &Value, status: &Value) -> bool {
+    let last = status.at("lastState.terminated");
+    let Some(started) = status.time("state.running.startedAt") else {
+        return false;
+    };
+    // The container has ended with its node.
+    if !last.is_object() || matches!(last.text("reason"), "ContainerStatusUnknown" | "Unknown") {
+        return false;
+    }
+    let last_run = last.time("finishedAt").zip(last.time("startedAt"));
+    let last_run = last_run.map(|(end, start)| end.duration_since(start).as_secs());
+    let last_run = last_run
+        .filter(|seconds| (0..BACK_OFF_RESET_SECONDS).contains(seconds))
+        .unwrap_or(0);
+    let is_repeated = status.int("restartCount") > 1;
+    let is_back_off =
+        |event: &Value| event["reason"] == "BackOff" && container_of(event) == Some(status.text("name"));
+    let is_looping = is_repeated && case.evidence.warning_that(pod, is_back_off).is_some();
+    if !is_looping && (was_stopped(last) || last_run < STARTUP_SECONDS) {
+        return is_repeated && last.int("exitCode") != 0 && is_recent(Some(started));
+    }
+    Timestamp::now().duration_since(started).as_secs() < 2 * last_run + STARTUP_SECONDS
+}
+
+/// Whether an exit may have been asked for, by a probe or by a change of the pod.
+fn was_stopped(exit: &Value) -> bool {
+    matches!(exit.int("exitCode"), 0 | 137 | 143) && exit["reason"] != "OOMKilled"
 }
 
 /// Returns the reason whose remedy applies to a crash, and the explanation.
 fn explain_exit(case: &Case, pod: &Value, status: &Value, exit: &Value) -> (&'static str, String) {
     // Repeated events are throttled, so the event for a killed container may be from an earlier run.
-    let was_stopped = matches!(exit.int("exitCode"), 0 | 137 | 143) && exit["reason"] != "OOMKilled";
     let is_fatal = |event: &Value| {
-        was_stopped && event["reason"] == "Unhealthy" && !event.text("message").starts_with("Readiness")
+        let probe = FailedProbe::find(event.text("message"));
+        was_stopped(exit)
+            && event["reason"] == "Unhealthy"
+            && probe.is_some_and(|probe| probe.stops_container())
     };
     let probe = case.evidence.warning_that(pod, is_fatal);
     let how = match exit.text("reason") {

@@ -28,7 +28,7 @@ async fn a_container_that_cannot_be_created_gets_the_remedy_of_its_message() {
             "Set securityContext.runAsUser of container c to a UID other than 0",
         ),
         (
-            "container has runAsNonRoot and image has non-numeric user (app), cannot verify",
+            "container has runAsNonRoot and image has non-numeric user (app), cannot verify user is non-root",
             "to the UID of the image's user",
         ),
         (
@@ -74,7 +74,7 @@ async fn a_remedy_for_an_image_names_the_one_that_is_missing_and_keeps_a_private
         ("ErrImageNeverPull", "image \"app\"", "the volume's pullPolicy"),
         (
             "ErrImageNeverPull",
-            "image \"app\" is not present; this node's copy was pulled with a Secret, so add one",
+            "image \"app\" is not present; this node's copy was pulled with a Secret or a login, so add one",
             "Add a Secret with the login for app",
         ),
     ] {
@@ -88,7 +88,7 @@ async fn a_remedy_for_an_image_names_the_one_that_is_missing_and_keeps_a_private
 #[tokio::test]
 async fn a_pod_that_cannot_get_its_own_users_is_not_told_to_wait() {
     let event = json!({"metadata": {"namespace": "n"}, "reason": "FailedCreatePodSandBox", "lastTimestamp": ago(1),
-        "message": "remove hostUsers: false to share", "involvedObject": {"uid": "u"}});
+        "message": skiff_protocol::messages::StartFailure::UserNamespaceNeedsRoot.to_string(), "involvedObject": {"uid": "u"}});
     let pending = pod(json!({"nodeName": "a"}), json!({"phase": "Pending"}));
     let (_, remedy) = first(json!({"pods": [pending], "events": [event]})).await;
     assert!(remedy.starts_with("Remove hostUsers"), "{remedy}");

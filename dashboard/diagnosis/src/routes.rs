@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use serde_json::Value;
 use skiff_protocol::{
     ingress::class::{CLASS_ANNOTATION, Class, has_controller},
+    messages::ListenFailure,
     sleep::Reason,
 };
 
@@ -195,7 +196,7 @@ fn partly_open_listeners(subject: &Subject, report: &mut Report) {
     let listeners = subject.object.items("status.listeners").iter();
     let conditions = listeners.flat_map(|listener| listener.items("conditions"));
     for condition in conditions.filter(|condition| condition["type"] == "Programmed") {
-        if condition.text("message").contains("cannot listen on port") {
+        if ListenFailure::find(condition.text("message")).is_some() {
             report.add_reported(subject, Tone::Warn, "PortUnavailable", condition);
         }
     }

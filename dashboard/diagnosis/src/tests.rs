@@ -58,7 +58,7 @@ pub(super) async fn diagnose_target(
     };
     answers["apis"] = json!([
         group("networking.k8s.io", "v1", networking),
-        group("batch", "v1", &["Job"]),
+        group("batch", "v1", &["Job", "CronJob"]),
         group("policy", "v1", &["PodDisruptionBudget"]),
         group("a.test", "v1", &["Widget"]),
         group("gateway.networking.k8s.io", "v1", gateway_api),

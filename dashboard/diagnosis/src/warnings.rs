@@ -105,7 +105,10 @@ pub fn check(case: &Case, report: &mut Report) {
     notes.sort_by_key(|(_, event, _)| !may_hold(event));
     report.has_warnings = notes.iter().any(|(_, event, _)| may_hold(event));
     for (subject, event, count) in notes.iter().take(MAX_NOTES) {
-        report.note(Text::from(format!("{}: ", subject.title(count - 1))) + describe(subject, event));
+        report.quote(
+            subject,
+            Text::from(format!("{}: ", subject.title(count - 1))) + describe(subject, event),
+        );
     }
     if notes.len() > MAX_NOTES {
         let count = notes.len() - MAX_NOTES;

@@ -11,7 +11,7 @@ use crate::{
 pub fn check(case: &Case, report: &mut Report) {
     for subject in &case.subjects {
         let object = &*subject.object;
-        report.notes.extend(hold_back_note(case, subject));
+        report.notes.extend(hold_back_note(case, subject).map(Into::into));
         let (tone, conditions): (_, &[_]) = match (&*subject.resource.group, &*subject.kind) {
             _ if is_asleep(object) => {
                 if case.is_root(object) {

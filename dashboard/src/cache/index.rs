@@ -10,15 +10,23 @@ use crate::{
     object::{Object as _, plain},
 };
 
-const MAX_TERM_CHARS: usize = 2048;
+const MAX_TERM_CHARS: usize = 4096;
 
 #[derive(Clone)]
 pub struct Entry {
     pub kind: Arc<Kind>,
     pub namespace: String,
     pub name: String,
-    /// Images and `key=value` labels, separated by spaces.
+    /// The `key=value` labels and then the images, separated by spaces.
     pub terms: String,
+}
+
+impl Entry {
+    pub fn label(&self, key: &str) -> Option<&str> {
+        self.terms
+            .split(' ')
+            .find_map(|term| term.strip_prefix(key)?.strip_prefix('='))
+    }
 }
 
 pub type Index = Survey<Entry>;
@@ -36,14 +44,10 @@ fn has_images(Kind { resource, .. }: &Kind) -> bool {
 }
 
 fn entry(kind: &Arc<Kind>, object: &Value) -> Entry {
-    let mut terms = Vec::new();
+    let labels = object.entries("metadata.labels");
+    let mut terms = Vec::from_iter(labels.map(|(key, value)| format!("{key}={}", plain(value))));
     images(&object["spec"], &mut terms);
     terms.dedup();
-    terms.extend(
-        object
-            .entries("metadata.labels")
-            .map(|(key, value)| format!("{key}={}", plain(value))),
-    );
     Entry {
         kind: kind.clone(),
         namespace: object.namespace().into(),

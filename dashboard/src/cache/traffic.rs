@@ -25,6 +25,7 @@ pub enum Flow {
         service: String,
         host: String,
         path: String,
+        is_exact: bool,
     },
     /// A default backend, which nodes report once per host, without a path.
     Fallback {
@@ -48,25 +49,33 @@ impl Flow {
     pub fn of_rule(ingress: &Value, rule: &IngressRule) -> Self {
         let service = format!("{}/{}", ingress.namespace(), rule.service);
         let is_canary = ingress["metadata"]["annotations"]["nginx.ingress.kubernetes.io/canary"] == "true";
-        match (rule.host, rule.path) {
-            ("", "") => Self::Fallback {
+        let matcher = [rule.host, rule.path, rule.path_type];
+        match rule.path_type {
+            "" => Self::Fallback {
                 ingress: ingress.key(),
                 service,
             },
-            (host, path) if is_canary => Self::route(String::new(), service, host, path),
-            (host, path) => Self::route(ingress.key(), service, host, path),
+            _ if is_canary => Self::route(String::new(), service, matcher),
+            _ => Self::route(ingress.key(), service, matcher),
         }
     }
 
     /// Nodes report a prefix without its trailing slash, and an empty path as `/`.
-    fn route(ingress: String, service: String, host: &str, path: &str) -> Self {
+    fn route(ingress: String, service: String, [host, path, path_type]: [&str; 3]) -> Self {
         let host = host.to_owned();
-        let path = path.trim_end_matches('/').to_owned();
+        let is_exact = path_type == "Exact";
+        let path = if is_exact {
+            path
+        } else {
+            path.trim_end_matches('/')
+        }
+        .to_owned();
         Self::Route {
             ingress,
             service,
             host,
             path,
+            is_exact,
         }
     }
 }
@@ -156,9 +165,10 @@ fn counters(services: &Value, ingress: &Value) -> Flows {
         } else if path.is_empty() {
             add(Flow::Fallback { ingress, service }, route, of_route);
         } else {
-            let of_all_ingresses = Flow::route(String::new(), service.clone(), &host, &path);
+            let matcher = [&host, &path, route.text("pathType")];
+            let of_all_ingresses = Flow::route(String::new(), service.clone(), matcher);
             add(of_all_ingresses, route, of_route);
-            add(Flow::route(ingress, service, &host, &path), route, of_route);
+            add(Flow::route(ingress, service, matcher), route, of_route);
         }
     }
     flows
@@ -208,7 +218,7 @@ pub(super) async fn run(cache: Cache, feed: Arc<Feed<Traffic>>) {
             }
         }
         match failure {
-            Some(failure) if latest.is_empty() => feed.fail(failure),
+            Some(failure) if latest.is_empty() => feed.lose(failure),
             _ => feed.update(|data| *data = traffic),
         }
         earlier = latest;
@@ -230,5 +240,17 @@ mod tests {
         };
         assert_eq!(measure(30).rates(measure(10), 2.0).count, 20.0);
         assert_eq!(measure(1).rates(measure(30), 2.0).count, 0.0);
+    }
+
+    #[test]
+    fn an_exact_rule_and_a_prefix_of_one_path_each_have_their_own_requests() {
+        let kinds = [("Exact", "/a", 1), ("Exact", "/a/", 2), ("Prefix", "/a", 4)];
+        let paths = kinds.map(|(kind, path, _)| json!({"path": path, "pathType": kind, "backend": {"service": {"name": "web"}}}));
+        let ingress = json!({"metadata": {"namespace": "n", "name": "i"}, "spec": {"rules": [{"http": {"paths": paths}}]}});
+        let routes = kinds.map(|(kind, path, requests)| json!({"ingress": "n/i", "service": "n/web", "path": path, "pathType": kind, "requests": requests}));
+        let flows = counters(&Value::Null, &json!({"routes": routes}));
+        let counts =
+            crate::object::ingress_rules(&ingress).map(|rule| flows[&Flow::of_rule(&ingress, &rule)].count);
+        assert_eq!(Vec::from_iter(counts), [1.0, 2.0, 4.0]);
     }
 }

@@ -65,6 +65,11 @@ impl Usage {
         Some(*last).filter(|sample| sample.time == self.latest)
     }
 
+    /// Returns the time of the latest poll, in Unix seconds.
+    pub fn latest(&self) -> i64 {
+        self.latest
+    }
+
     /// Sums the series that `wanted` accepts by key and labels, oldest sample first.
     pub fn total(&self, wanted: impl Fn(&str, &Value) -> bool) -> Vec<Sample> {
         let mut sums = BTreeMap::<i64, Sample>::new();
@@ -84,16 +89,20 @@ impl Usage {
 
 pub(super) async fn run(cache: Cache, path: String, feed: Arc<Feed<Usage>>) {
     loop {
-        match cache.cluster.api.get(&path).await {
-            Ok(list) => {
-                let now = Timestamp::now().as_second();
-                let mut history = cache.history.lock();
-                history.retain(|_, usage| usage.latest >= now - HISTORY_SECONDS);
-                let usage = history.entry(path.clone()).or_default();
-                usage.record(now, list.items("items"));
+        let list = cache.cluster.api.get(&path).await;
+        let now = Timestamp::now().as_second();
+        {
+            let mut history = cache.history.lock();
+            history.retain(|_, usage| usage.latest >= now - HISTORY_SECONDS);
+            let usage = history.entry(path.clone()).or_default();
+            // After a failed poll, no sample is current.
+            usage.record(now, list.as_ref().map_or(&[], |list| list.items("items")));
+            if list.is_ok() || !usage.series.is_empty() {
                 feed.update(|data| data.clone_from(usage));
             }
-            Err(failure) => feed.fail(failure),
+        }
+        if let Err(failure) = list {
+            feed.fail(failure);
         }
         tokio::time::sleep(Duration::from_secs(SAMPLE_SECONDS.unsigned_abs())).await;
     }

@@ -35,8 +35,8 @@ pub struct Change {
     pub conflicts: Vec<Conflict>,
     pub failure: Option<Failure>,
     pub is_saved: bool,
-    /// A digest of the conflicts that the user saw, or of a document that was created. The browser returns it
-    /// with its next request.
+    /// A digest of the conflicts that the user saw, or of a document with the UID of the object that it
+    /// became. The browser returns it with its next request.
     pub receipt: Option<String>,
 }
 
@@ -90,13 +90,18 @@ fn without_server_fields(mut object: Value) -> Value {
     for field in SERVER_FIELDS {
         skiff_formats::json::remove(&mut object, field);
     }
+    // The text of an Event may quote a Secret.
+    if object["kind"] == "Event" && matches!(object.text("apiVersion"), "v1" | "events.k8s.io/v1") {
+        skiff_formats::json::remove(&mut object, "message");
+        skiff_formats::json::remove(&mut object, "note");
+    }
     object
 }
 
-/// Returns an object as the browser may see it.
-fn shown(object: &Value) -> Value {
+/// Returns a version of the `stored` object as the browser may see it.
+fn shown(object: &Value, stored: &Value) -> Value {
     let mut object = without_server_fields(object.clone());
-    secret::mask(&mut object);
+    secret::mask(&mut object, stored);
     object
 }
 

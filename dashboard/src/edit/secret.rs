@@ -3,9 +3,9 @@
 use std::sync::LazyLock;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::{api::Failure, object::Object as _};
+use crate::{api::Failure, object::Object as _, secret_filter::SecretFilter};
 
 const PLACEHOLDER: &str = "(hidden";
 const PARTS: [&str; 2] = ["data", "metadata.annotations"];
@@ -23,10 +23,13 @@ fn entries<'a>(object: &'a mut Value, part: &str) -> impl Iterator<Item = (&'a S
 
 /// Replaces a Secret's values, and the annotations in which `kubectl apply` and similar tools keep a copy of
 /// them.
-fn hide(secret: &mut Value, placeholder: impl Fn(&str, &Value) -> String) {
+fn hide(secret: &mut Value, stored: &Value, placeholder: impl Fn(&str, &Value) -> String) {
+    let filter = SecretFilter::new([secret, stored]);
+    let names = json!({"metadata": {"name": secret.name(), "namespace": secret.namespace()}});
+    let is_copy = |text: &str| text.contains(['{', '\n']) || filter.apply(text, &names) != text;
     for part in PARTS {
         for (key, value) in entries(secret, part) {
-            if part == "data" || value.as_str().is_some_and(|text| text.contains(['{', '\n'])) {
+            if part == "data" || value.as_str().is_some_and(is_copy) {
                 *value = placeholder(key, value).into();
             }
         }
@@ -35,7 +38,7 @@ fn hide(secret: &mut Value, placeholder: impl Fn(&str, &Value) -> String) {
 
 /// Hides a Secret's values for a page.
 pub fn redact(secret: &mut Value) {
-    hide(secret, |_, _| format!("{PLACEHOLDER})"));
+    hide(secret, &Value::Null, |_, _| format!("{PLACEHOLDER})"));
 }
 
 /// Returns a placeholder that changes with the value, so that diffs and conflicts work. The salt prevents
@@ -48,10 +51,11 @@ fn placeholder(key: &str, value: &Value) -> String {
     )
 }
 
-/// Hides a Secret's values for the editor. Leaves other objects unchanged.
-pub(super) fn mask(object: &mut Value) {
+/// Hides a Secret's values for the editor, and the copies of those of its `stored` version. Leaves other
+/// objects unchanged.
+pub(super) fn mask(object: &mut Value, stored: &Value) {
     if is_secret(object) {
-        hide(object, placeholder);
+        hide(object, stored, placeholder);
     }
 }
 
@@ -99,19 +103,20 @@ pub(super) fn encode_string_data(object: &mut Value) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
     fn values_and_their_copies_are_hidden_and_placeholders_are_never_written() {
-        let annotations = json!({"applied": r#"{"stringData":{"k":"hunter2"}}"#, "owner": "ops"});
+        let annotations = json!({"applied": r#"{"stringData":{"k":"hunter2"}}"#, "owner": "ops", "url": "db://me:hunter2@db"});
         let live = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"annotations": annotations}, "data": {"k": "aHVudGVyMg=="}});
         let mut page = live.clone();
         let mut edited = live.clone();
         redact(&mut page);
-        mask(&mut edited);
-        for text in [page.to_string(), edited.to_string()] {
+        mask(&mut edited, &live);
+        let mut changed = live.clone();
+        changed["data"]["k"] = "bmV3".into();
+        mask(&mut changed, &live);
+        for text in [page.to_string(), edited.to_string(), changed.to_string()] {
             assert!(
                 text.contains("ops") && !text.contains("hunter2") && !text.contains("aHVu"),
                 "{text}"

@@ -25,7 +25,8 @@ pub struct Edit {
 
 /// Returns the text to edit.
 pub async fn open(api: &Api, path: &str, uid: &str) -> Result<String, Failure> {
-    Ok(to_yaml(&shown(&api.get_same(path, uid).await?)))
+    let live = api.get_same(path, uid).await?;
+    Ok(to_yaml(&shown(&live, &live)))
 }
 
 impl Edit {
@@ -47,12 +48,15 @@ impl Edit {
                 )));
             }
         }
-        let status = ours.get("status").map(|_| "status is not saved.".to_owned());
-        let mut ours = without_server_fields(ours);
+        let typed = ours;
+        let mut ours = without_server_fields(typed.clone());
+        let fields = typed.as_object().into_iter().flatten().map(|(field, _)| field);
+        let dropped = fields.filter(|field| ours.get(field).is_none());
+        let unsaved = Vec::from_iter(dropped.map(|field| format!("{field} is not saved.")));
         secret::encode_string_data(&mut ours);
         for _ in 0..MAX_ATTEMPTS {
             let live = api.get_same(path, uid).await?;
-            let theirs = shown(&live);
+            let theirs = shown(&live, &live);
             let mut conflicts = Vec::new();
             let mut merged =
                 merge::merge("", [&base, &ours, &theirs].map(Some), &mut conflicts).unwrap_or_default();
@@ -74,7 +78,7 @@ impl Edit {
                 continue;
             }
             let mut reply = reply.checked()?;
-            reply.warnings.extend(status);
+            reply.warnings.extend(unsaved);
             if theirs != base && conflicts.is_empty() {
                 reply.warnings.push(
                     "Others have changed this object since you opened it. Their changes are kept.".into(),
@@ -83,7 +87,7 @@ impl Edit {
             return Ok(Change {
                 title: format!("{} {}", live.text("kind"), live.name()),
                 before: to_yaml(&theirs),
-                after: to_yaml(&shown(&reply.body)),
+                after: to_yaml(&shown(&reply.body, &live)),
                 warnings: reply.warnings,
                 conflicts,
                 failure: None,

@@ -6,7 +6,7 @@ use skiff_protocol::sleep::SAVED_REPLICAS;
 
 use super::{Context, containers, workload::Workload};
 use crate::{
-    api::{AUTOSCALERS, CRON_JOBS, NAMESPACES, NODES, PODS, SECRETS},
+    api::{AUTOSCALERS, CLAIMS, CRON_JOBS, JOBS, NAMESPACES, NODES, PODS, SECRETS},
     object::{Object as _, plain},
     route::Target,
 };
@@ -17,7 +17,9 @@ pub fn create_button(cx: &Context) -> Html {
     } else {
         cx.namespace
     };
-    html! { button #create data-verb="create" data-namespace=(namespace) aria-label="Create" { span { "Create" } } }
+    html! { @if *cx.track(cx.cache.permission_to_create(namespace)).data {
+        button #create data-verb="create" data-namespace=(namespace) aria-label="Create" { span { "Create" } }
+    } }
 }
 
 pub fn buttons(
@@ -35,8 +37,29 @@ pub fn buttons(
             .find(|entry| entry["name"] == name)
     };
     let entry = served(&resource.plural);
-    // Metrics, for example, can only be read.
-    let allows = |verb: &str| entry.is_none_or(|entry| entry.items("verbs").contains(&verb.into()));
+    let namespace = &*target.namespace;
+    let may = |verb, subresource| {
+        // Metrics, for example, can only be read.
+        let is_served = entry.is_none_or(|entry| entry.items("verbs").iter().any(|known| known == verb));
+        // A request about a Namespace counts as one within it.
+        let scope = if *resource == NAMESPACES {
+            &target.name
+        } else {
+            namespace
+        };
+        is_served && cx.may(verb, resource, subresource, scope, &target.name)
+    };
+    let may_patch = may("patch", "");
+    // A WebSocket needs both verbs.
+    let pod_name = if *resource == PODS { &target.name } else { "" };
+    let may_exec =
+        || ["get", "create"].map(|verb| cx.may(verb, &PODS, "exec", namespace, pod_name)) == [true; 2];
+    let may_evict = || {
+        [
+            cx.may("list", &PODS, "", "", ""),
+            cx.may("create", &PODS, "eviction", "", ""),
+        ] == [true; 2]
+    };
     let saved = object.at("metadata.annotations").get(SAVED_REPLICAS);
     let replicas = saved.unwrap_or(object.at("spec.replicas"));
     let button = |title: &str, consequence: &str| {
@@ -57,27 +80,31 @@ pub fn buttons(
     };
     let deletion = if *resource == NAMESPACES {
         "Everything in this namespace is deleted too. This cannot be undone."
+    } else if *resource == CLAIMS {
+        "Once no pod uses it, its volume is deleted with all data, unless the volume's reclaim policy is Retain."
     } else if object.controller().is_some() {
         "Its controller may create a replacement."
     } else {
         "The objects it owns are deleted too. This cannot be undone."
     };
     html! {
-        @if workload.is_some() || *resource == PODS { (containers::terminal_button(&containers::pods(cx, object, workload).unwrap_or_default())) }
-        @if served(&format!("{}/scale", resource.plural)).is_some() { (button("Scale", &scaling(cx, object, workload))) }
-        @if workload.is_some_and(Workload::rolls_out) { (button("Restart", "Its pods are replaced according to its update strategy.")) }
-        @if *resource == CRON_JOBS {
+        @if (workload.is_some() || *resource == PODS) && may_exec() { (containers::terminal_button(&containers::pods(cx, object, workload).unwrap_or_default())) }
+        @if served(&format!("{}/scale", resource.plural)).is_some() && may("patch", "scale") { (button("Scale", &scaling(cx, object, workload))) }
+        @if workload.is_some_and(Workload::rolls_out) && may_patch { (button("Restart", "Its pods are replaced according to its update strategy.")) }
+        @if *resource == CRON_JOBS && cx.may("create", &JOBS, "", namespace, "") {
             (button("Run", "A Job starts now, whatever the schedule and the concurrency policy say."))
+        }
+        @if *resource == CRON_JOBS && may_patch {
             @if object.is("spec.suspend") { (button("Resume", "A run that was missed meanwhile may start at once.")) }
             @else { (button("Suspend", "No more Jobs are scheduled. Running ones continue.")) }
         }
-        @if *resource == NODES {
+        @if *resource == NODES && may_patch {
             @if object.is("spec.unschedulable") { (button("Uncordon", "New pods can be scheduled on it again.")) }
             @else { (button("Cordon", "No new pods are scheduled on it. Its pods keep running.")) }
-            (button("Drain", ""))
+            @if may_evict() { (button("Drain", "")) }
         }
-        @if allows("patch") { (button("Edit", editing)) }
-        @if allows("delete") { (button("Delete", deletion)) }
+        @if may_patch { (button("Edit", editing)) }
+        @if may("delete", "") { (button("Delete", deletion)) }
     }
 }
 
@@ -87,8 +114,8 @@ fn scaling(cx: &Context, object: &Value, workload: Option<Workload>) -> String {
     let autoscalers = cx.list_in(&AUTOSCALERS, object.namespace(), "");
     let is_autoscaled = workload.is_some_and(|workload| workload.autoscaler(&autoscalers.data).is_some());
     let notes = [
-is_asleep.then_some("It is asleep. A number above 0 wakes it with that many replicas. 0 stops it: connections no longer wake it."),
-is_autoscaled.then_some("An autoscaler manages this workload and will override the number."),
-];
+        is_asleep.then_some("It is asleep. A number above 0 wakes it with that many replicas. 0 stops it: connections no longer wake it."),
+        is_autoscaled.then_some("An autoscaler manages this workload and will override the number."),
+    ];
     Vec::from_iter(notes.into_iter().flatten()).join(" ")
 }

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use super::{
     Context,
+    table::{Table, by_amount},
     widgets::{self, card, fact},
 };
 use crate::{
@@ -111,27 +112,38 @@ pub fn detail(cx: &Context, autoscaler: &Value) -> (Html, Html) {
         (fact("Replicas", replicas(autoscaler)))
         @if scaled.is_some() { (fact("Last scaled", format::age(scaled) + " ago")) }
     };
-    let rows = html! { @for metric in metrics(autoscaler) { tr {
-        td { (metric.name) }
-        td { @match metric.kind {
+    let source = |metric: &Metric| {
+        html! { @match metric.kind {
             "Object" => (cx.link_reference(namespace, &metric.source["describedObject"])),
             "ContainerResource" => { "Container " (metric.source.text("container")) }
             "Resource" => "Pods",
             other => (other),
         } }
-        td { span.gauge {
+    };
+    let current = |metric: &Metric| {
+        html! { span.gauge {
             @let current = metric.current.unwrap_or_default();
             (widgets::bar(if current > 1.1 * metric.target { Tone::Warn } else { Tone::Idle }, current, metric.target))
             (metric.current())
         } }
-        td data-label="Target" { (metric.format(metric.target)) span.muted { @match metric.field {
+    };
+    let target = |metric: &Metric| {
+        html! { (metric.format(metric.target)) span.muted { @match metric.field {
             "averageUtilization" => " of the request",
             "averageValue" => " per replica",
             _ => "",
         } } }
-    } } };
-    let table = widgets::plain_table(&["Name", "Source", "Current", "Target"], rows);
-    (facts, card("Metrics", table))
+    };
+    let metrics = Vec::from_iter(metrics(autoscaler));
+    let table = Table::<&Metric>::section(cx, "metrics")
+        .text("Name", |metric| metric.name.into())
+        .by_text("Source", |metric| metric.kind.into(), source)
+        .column("Current", |metric| by_amount(metric.current), current)
+        .column("Target", |metric| by_amount(Some(metric.target)), target);
+    (
+        facts,
+        card("Metrics", table.render(metrics.iter().collect(), "metrics")),
+    )
 }
 
 #[cfg(test)]

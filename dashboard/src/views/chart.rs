@@ -34,29 +34,36 @@ pub fn usage(usage: &Snapshot<Usage>, wanted: impl Fn(&str, &Value) -> bool) -> 
         return widgets::card("Usage", state);
     }
     html! { div.pair {
-        (chart("CPU", &samples, |sample| sample.cores, format::cores))
-        (chart("Memory", &samples, |sample| sample.bytes, format::bytes))
+        (chart("CPU", &samples, usage.data.latest(), |sample| sample.cores, format::cores))
+        (chart("Memory", &samples, usage.data.latest(), |sample| sample.bytes, format::bytes))
     } }
 }
 
-fn chart(title: &str, samples: &[Sample], value: fn(&Sample) -> f64, format: fn(f64) -> String) -> Html {
+/// Draws samples up to the time `now` of the latest poll, which may have found nothing.
+fn chart(
+    title: &str,
+    samples: &[Sample],
+    now: i64,
+    value: fn(&Sample) -> f64,
+    format: fn(f64) -> String,
+) -> Html {
     let first = &samples[0];
     let last = &samples[samples.len() - 1];
-    let seconds = (last.time - first.time).max(SAMPLE_SECONDS);
+    let seconds = (now - first.time).max(SAMPLE_SECONDS);
     let start = if seconds < 120 {
         format!("{seconds} s")
     } else {
         format!("{} min", seconds / 60)
     };
     let peak = samples.iter().map(value).fold(0.0, f64::max);
-    let x = |sample: &Sample| WIDTH * (1.0 - (last.time - sample.time) as f64 / seconds as f64);
+    let x = |sample: &Sample| WIDTH * (1.0 - (now - sample.time) as f64 / seconds as f64);
     let y = |sample: &Sample| HEIGHT * (1.0 - 0.85 * value(sample) / peak.max(f64::MIN_POSITIVE));
     let mut line = String::new();
     let mut area = String::new();
     // A single sample is drawn as a level line.
     let level = [
         Sample {
-            time: last.time - seconds,
+            time: last.time - SAMPLE_SECONDS,
             ..*last
         },
         *last,
@@ -71,7 +78,7 @@ fn chart(title: &str, samples: &[Sample], value: fn(&Sample) -> f64, format: fn(
         let _ = write!(area, "M{:.1} {HEIGHT}{points}V{HEIGHT}Z", x(&run[0]));
     }
     html! { section class={ "card chart " (title.to_lowercase()) } {
-        h2 { (title) strong { (format(value(last))) } span.muted { "peak " (format(peak)) } }
+        h2 { (title) strong { @if last.time == now { (format(value(last))) } @else { "–" } } span.muted { "peak " (format(peak)) } }
         svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } preserveAspectRatio="none" role="img" aria-label={ (title) " over time" } {
             path.grid d="M0 15H600M0 57.5H600M0 100H600" {}
             path.area d=(area) {}
@@ -79,4 +86,22 @@ fn chart(title: &str, samples: &[Sample], value: fn(&Sample) -> f64, format: fn(
         }
         div.axis { span { (start) " ago" } span { "now" } }
     } }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_sample_of_the_latest_poll_is_the_current_value() {
+        let samples = [Sample {
+            time: 100,
+            cores: 2.0,
+            bytes: 0.0,
+        }];
+        for (now, current) in [(100, "<strong>2 cores<"), (105, "<strong>–<")] {
+            let html = chart("CPU", &samples, now, |sample| sample.cores, format::cores).into_string();
+            assert!(html.contains(current) && html.contains("peak 2 cores"), "{html}");
+        }
+    }
 }

@@ -11,12 +11,12 @@ use skiff_volume_plan::{
 };
 
 use super::{
-    Context, kinds,
+    Context,
     table::{Table, by_amount, newest_first},
     widgets::{self, fact},
 };
 use crate::{
-    api::{CLAIMS, NODES, Resource},
+    api::{CLAIMS, NODES, VOLUMES},
     format,
     object::{Object as _, Tone, printed},
 };
@@ -71,6 +71,9 @@ impl<'a> Claim<'a> {
             &format!("{}/proxy/stats/summary", NODES.object("", self.node())),
             USAGE_POLL,
         );
+        if stats.failure.is_some() {
+            return None;
+        }
         let mut volumes = stats
             .data
             .items("pods")
@@ -123,9 +126,9 @@ impl<'a> Claim<'a> {
             @if let Some(verified) = &summary.last_verified { (fact("Last verified", format!("{} ago", age(verified.time, self.now)))) }
             @if let Some(time) = summary.snapshot_time { (fact("Taken at", format!("{time:.0}"))) }
             @if let Some(millis) = summary.pause_millis { (fact("Last pause", format!("{millis} ms"))) }
-            @if let Some(outcome) = &summary.last_outcome { (fact("Last outcome", outcome)) }
+            @if let Some(outcome) = &summary.last_outcome { (fact("Last outcome", cx.filtered(outcome, object))) }
             @if object.at("spec.dataSource").is_object() { (fact("Source", cx.link_reference(object.namespace(), object.at("spec.dataSource")))) }
-            (fact("Volume", cx.link(&Resource::new("v1", "persistentvolumes"), "", object.text("spec.volumeName"))))
+            (fact("Volume", cx.link(&VOLUMES, "", object.text("spec.volumeName"))))
             (fact("Class", object.text("spec.storageClassName")))
             (fact("Volume mode", object.text("spec.volumeMode")))
             (fact("Access modes", html! { @for mode in object.items("spec.accessModes") { span.chip { (mode.as_str().unwrap_or_default()) } } }))
@@ -138,16 +141,10 @@ pub fn page(cx: &Context) -> Html {
     let claims: Vec<_> = objects.data.iter().map(Claim::new).collect();
     let matches = |claim: &&Claim| {
         let object = claim.object;
-        let class = object.text("spec.storageClassName");
-        let volume = object.text("spec.volumeName");
-        cx.matches(&[
-            &object.key(),
-            &claim.state().1,
-            claim.node(),
-            class,
-            volume,
-            &kinds::label_text(object),
-        ])
+        let fields = ["spec.storageClassName", "spec.volumeName"].map(|field| object.text(field).to_owned());
+        cx.finds(object, || {
+            [[claim.state().1, claim.node().into()], fields].concat()
+        })
     };
     let table = Table::<&Claim>::new(cx, |claim| claim.object)
         .name(|claim| cx.link_to(&CLAIMS, claim.object))

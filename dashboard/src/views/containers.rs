@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{Context, widgets, workload::Workload};
 use crate::{
     api::{PODS, url},
-    logs::{Run, Source},
+    logs::{Run, Source, TAIL_LINES},
     object::{Object as _, container_statuses},
 };
 
@@ -144,6 +144,9 @@ pub fn logs(cx: &Context, pods: &[Arc<Value>], is_workload: bool) -> Html {
             (select("timestamps", "Timestamps", &[("", "No timestamps"), ("1", "Timestamps")], BTreeSet::new()))
             span.muted #log-state role="status" { (state) }
             button data-verb="download" disabled[logs.is_empty()] { "Download" }
+        }
+        @if !cx.search.is_empty() {
+            p.note #log-scope { "The search covers the last " (TAIL_LINES) " lines of each log, and those that follow. Download has all lines." }
         }
         p.note.bad #log-error role="alert" data-keep {}
         pre.log.ansi tabindex="0" data-key=(source) data-log=(source) data-keep {}

@@ -2,6 +2,7 @@
 
 use std::{collections::HashSet, sync::Arc};
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use maud::{Html, html};
 use serde_json::Value;
 use skiff_diagnosis::Subject;
@@ -11,6 +12,7 @@ use super::{
     Context, FAST_POLL, SLOW_POLL, actions, autoscaler, chart,
     claim::Claim,
     containers, events, kinds, node, open, pod, problems, service,
+    table::{Table, by_amount},
     widgets::{self, badge, card, fact},
     workload::Workload,
 };
@@ -22,7 +24,10 @@ use crate::{
     edit::secret::redact,
     format,
     logs::{Run, Source},
-    object::{Object as _, Tone, ingress_rules, name_selector, plain, pod_status, service_selects},
+    object::{
+        IngressRule, Object as _, Tone, ingress_rules, messages, name_selector, plain, pod_status,
+        service_selects,
+    },
     route::{Page, Route, Target, list_path},
 };
 
@@ -75,7 +80,11 @@ pub fn page(cx: &Context, target: &Target) -> Html {
         object,
     };
     let report = cx.track_report(skiff_diagnosis::of_object(&cx.cache.cluster, &subject));
-    let object = &*subject.object;
+    let mut shown = Value::clone(&subject.object);
+    for message in messages(&mut shown) {
+        *message = cx.filtered(message, &subject.object);
+    }
+    let object = &shown;
     let workload = Workload::of(resource, object);
     let state = match workload {
         Some(workload) => Some(workload.state()),
@@ -90,7 +99,9 @@ pub fn page(cx: &Context, target: &Target) -> Html {
         (state, _) => state,
     };
     let buttons = actions::buttons(cx, target, &discovery.data, object, workload);
-    let has_logs = workload.is_some() || *resource == PODS;
+    let pod_name = if *resource == PODS { object.name() } else { "" };
+    let has_logs = (workload.is_some() || *resource == PODS)
+        && cx.may("get", &PODS, "log", object.namespace(), pod_name);
     let tabs = [
         ("", "Summary"),
         ("logs", "Logs"),
@@ -109,7 +120,7 @@ pub fn page(cx: &Context, target: &Target) -> Html {
     html! {
         (heading(state, buttons))
         div.tabs { @for (name, title) in tabs {
-            a href=(cx.route.with("tab", name)) data-stay aria-current=[(name == tab).then_some("page")] { (title) }
+            a href=(cx.route.with_tab(name)) data-stay aria-current=[(name == tab).then_some("page")] { (title) }
         } }
         @match tab {
             "logs" => (logs(cx, object, workload)),
@@ -131,7 +142,7 @@ fn summary(cx: &Context, target: &Target, object: &Value, workload: Option<Workl
         None if *resource == AUTOSCALERS => autoscaler::detail(cx, object),
         None if *resource == SECRETS => (
             fact("Type", object.text("type")),
-            data(object, |key, _| widgets::secret(object, key)),
+            data(object, |key, _| widgets::secret(cx, object, key)),
         ),
         None if *resource == CONFIG_MAPS => (
             html! {},
@@ -153,7 +164,7 @@ fn summary(cx: &Context, target: &Target, object: &Value, workload: Option<Workl
             (fact("Annotations", html! { @for (key, value) in annotations { span.chip { (key) "=" (plain(value)) } } }))
         } }
         (sections)
-        (conditions(object))
+        (conditions(cx, object))
     }
 }
 
@@ -165,7 +176,8 @@ fn scalars(object: &Value) -> Html {
 }
 
 fn node(cx: &Context, node: &Value) -> (Html, Html) {
-    let pods = cx.list(&PODS);
+    let namespace = if cx.is_confined { cx.namespace } else { "" };
+    let pods = cx.list_in(&PODS, namespace, "");
     let key = node.key();
     let cores = node.quantity("status.allocatable.cpu");
     let bytes = node.quantity("status.allocatable.memory");
@@ -179,7 +191,7 @@ fn node(cx: &Context, node: &Value) -> (Html, Html) {
     };
     let sections = html! {
         (chart::usage(&cx.usage(&NODE_METRICS, ""), |series, _| series == key))
-        (card("Pods", pod::table(cx, &pods, cx.namespace, |pod| pod.at("spec.nodeName") == node.name())))
+        (card("Pods", pod::table(cx, &pods, namespace, |pod| pod.at("spec.nodeName") == node.name())))
     };
     (facts, sections)
 }
@@ -210,15 +222,43 @@ fn ingress(cx: &Context, ingress: &Value) -> (Html, Html) {
         @for tls in ingress.items("spec.tls") { (fact("TLS Secret", cx.link(&SECRETS, ingress.namespace(), tls.text("secretName")))) }
     };
     let traffic = cx.track(cx.cache.traffic());
-    let rows = html! { @for rule in ingress_rules(ingress) { tr {
-        @let measure = traffic.data.flows.get(&Flow::of_rule(ingress, &rule));
-        td { code { (rule.address()) } }
-        td { (cx.link(&SERVICES, ingress.namespace(), rule.service)) }
-        td { @if let Some(measure) = measure { (widgets::rates(measure, "req")) } @else { "–" } }
-        td data-label="p99" { (measure.and_then(|measure| measure.p99_micros).map_or("–".into(), format::micros)) }
-    } } };
-    let routes = widgets::plain_table(&["Route", "Service", "Requests", "p99 latency"], rows);
-    (facts, card("Routes", routes))
+    let measure = |rule: &IngressRule| traffic.data.flows.get(&Flow::of_rule(ingress, rule));
+    let p99 = |rule: &IngressRule| measure(rule)?.p99_micros;
+    let requests = |rule: &IngressRule| html! { @if let Some(measure) = measure(rule) { (widgets::rates(measure, "req")) } @else { "–" } };
+    let rules = Vec::from_iter(ingress_rules(ingress));
+    let table = Table::<&IngressRule>::section(cx, "routes")
+        .by_text(
+            "Route",
+            IngressRule::address,
+            |rule| html! { code { (rule.address()) } },
+        )
+        .text("Type", |rule| {
+            if rule.is_default() {
+                "Default backend"
+            } else {
+                rule.path_type
+            }
+            .into()
+        })
+        .by_text(
+            "Service",
+            |rule| rule.service.into(),
+            |rule| cx.link(&SERVICES, ingress.namespace(), rule.service),
+        )
+        .column(
+            "Requests",
+            |rule| by_amount(measure(rule).map(|measure| measure.count)),
+            requests,
+        )
+        .column(
+            "p99 latency",
+            |rule| by_amount(p99(rule).map(|micros| micros as f64)),
+            |rule| html! { (p99(rule).map_or("–".into(), format::micros)) },
+        );
+    (
+        facts,
+        card("Routes", table.render(rules.iter().collect(), "routes")),
+    )
 }
 
 fn addresses(object: &Value) -> Html {
@@ -231,21 +271,33 @@ fn addresses(object: &Value) -> Html {
 
 /// Renders the data of a Secret or ConfigMap. `cell` returns the `dd` for a key and its value.
 fn data(object: &Value, cell: impl Fn(&str, &Value) -> Html) -> Html {
-    if object.entries("data").next().is_none() {
+    if object
+        .entries("data")
+        .chain(object.entries("binaryData"))
+        .next()
+        .is_none()
+    {
         return card("Data", widgets::empty("No data", ""));
     }
-    let entries = html! { dl.facts { @for (key, value) in object.entries("data") { dt { (key) } (cell(key, value)) } } };
+    let entries = html! { dl.facts {
+        @for (key, value) in object.entries("data") { dt { (key) } (cell(key, value)) }
+        @for (key, value) in object.entries("binaryData") {
+            dt { (key) }
+            dd.muted { "Binary" @if let Ok(bytes) = BASE64_STANDARD.decode(plain(value)) { ", " (format::count(bytes.len(), "byte")) } }
+        }
+    } };
     card("Data", entries)
 }
 
-fn conditions(object: &Value) -> Html {
-    let conditions = object.items("status.conditions");
-    let rows = html! { @for condition in conditions { tr {
-        @for field in ["type", "status", "reason"] { td { (condition.text(field)) } }
-        td { span.message { (condition.text("message")) } }
-        td data-label="Changed" { (format::age(condition.time("lastTransitionTime"))) }
-    } } };
-    html! { @if !conditions.is_empty() { (card("Conditions", widgets::plain_table(&["Type", "Status", "Reason", "Message", "Changed"], rows))) } }
+fn conditions(cx: &Context, object: &Value) -> Html {
+    let conditions = Vec::from_iter(object.items("status.conditions"));
+    let table = Table::<&Value>::section(cx, "conditions")
+        .text("Type", |condition| condition.text("type").into())
+        .text("Status", |condition| condition.text("status").into())
+        .text("Reason", |condition| condition.text("reason").into())
+        .message("Message", |condition| condition.text("message").into())
+        .since("Changed", |condition| condition.time("lastTransitionTime"));
+    html! { @if !conditions.is_empty() { (card("Conditions", table.render(conditions, "conditions"))) } }
 }
 
 fn logs(cx: &Context, object: &Value, workload: Option<Workload>) -> Html {

@@ -118,21 +118,27 @@ fn change(change: &Change) -> Html {
 }
 
 pub fn drain_plan(drain: &Drain) -> Html {
-    let losses = [
-        (Loss::EmptyDir, "Delete the emptyDir data of ", ""),
-        (Loss::EphemeralVolume, "Delete the ephemeral volumes of ", ""),
-        (Loss::Unmanaged, "Delete ", " that no controller will replace"),
-    ];
+    let consent = |is_kind: fn(&Loss) -> bool, before: &str, noun: &str, after: &str| {
+        let of_pod = |pod: &Pod| {
+            Vec::from_iter(
+                pod.losses
+                    .iter()
+                    .filter(|loss| is_kind(loss))
+                    .map(|loss| pod.consent(loss)),
+            )
+        };
+        let consents = Vec::from_iter(drain.pods.iter().flat_map(of_pod));
+        html! { @if !consents.is_empty() {
+            label { input type="checkbox" required value=(consents.join(" ")); (before) (format::count(consents.len(), noun)) (after) }
+        } }
+    };
     html! {
         p.muted { "The node will be cordoned, and its pods evicted as their disruption budgets allow." }
         (drain_pods(drain))
-        @for (loss, before, after) in losses {
-            @let pods = drain.pods.iter().filter(|pod| pod.losses.contains(&loss));
-            @let consents = Vec::from_iter(pods.map(|pod| pod.consent(loss)));
-            @if !consents.is_empty() {
-                label { input type="checkbox" required value=(consents.join(" ")); (before) (format::count(consents.len(), "pod")) (after) }
-            }
-        }
+        (consent(|loss| *loss == Loss::EmptyDir, "Delete the emptyDir data of ", "pod", ""))
+        (consent(|loss| matches!(loss, Loss::Volume(_)), "Delete ", "volume", " with all data"))
+        (consent(|loss| matches!(loss, Loss::UnknownVolume(_)), "Risk the loss of ", "volume", " that cannot be read"))
+        (consent(|loss| *loss == Loss::Unmanaged, "Delete ", "pod", " that no controller will replace"))
     }
 }
 
@@ -166,7 +172,8 @@ fn drain_pods(drain: &Drain) -> Html {
         p.muted { (detail) }
         @for loss in &pod.losses { p.warn { @match loss {
             Loss::EmptyDir => "Its emptyDir data is deleted.",
-            Loss::EphemeralVolume => "Its ephemeral volumes are deleted.",
+            Loss::Volume(claim) => { "The volume of claim " (claim) " is deleted once no pod uses it." }
+            Loss::UnknownVolume(claim) => { "The volume of claim " (claim) " cannot be read, and may be deleted with the pod." }
             Loss::Unmanaged => "No controller replaces it.",
         } } }
         @for volume in &pod.volumes { p.warn { (volume) } }

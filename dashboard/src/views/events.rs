@@ -5,15 +5,10 @@ use std::cmp::Reverse;
 use maud::{Html, html};
 use serde_json::Value;
 
-use super::{
-    Context,
-    table::{Table, newest_first},
-    widgets,
-};
+use super::{Context, table::Table, widgets};
 use crate::{
     api::EVENTS,
     cache::{Collection, Snapshot},
-    format,
     object::{Object as _, Tone, event_time},
     route::Page,
 };
@@ -48,11 +43,7 @@ pub fn table(cx: &Context, events: &Snapshot<Collection>, wanted: impl Fn(&Value
         }
     };
     Table::new(cx, |event| event)
-        .column(
-            "Last seen",
-            |event| newest_first(event_time(event)),
-            |event| html! { (format::age(event_time(event))) },
-        )
+        .since("Last seen", event_time)
         .state("Reason", |event| (tone(event), event.text("reason").into()))
         .column(
             "Object",
@@ -63,10 +54,10 @@ pub fn table(cx: &Context, events: &Snapshot<Collection>, wanted: impl Fn(&Value
             cx.namespace.is_empty() && cx.route.page == Page::Events,
             Table::namespace,
         )
-        .column(
+        .by_text(
             "Message",
-            |event| (0, event.text("message").to_owned()),
-            |event| html! { span.message { (event.text("message")) } },
+            |event| event.text("message").into(),
+            |event| html! { span.message { (cx.filtered(event.text("message"), event)) } },
         )
         .text("Count", |event| {
             event

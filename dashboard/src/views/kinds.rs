@@ -5,8 +5,9 @@ use serde_json::Value;
 
 use super::{Context, SLOW_POLL, open, service, table, table::Table, widgets};
 use crate::{
-    api::{INGRESSES, Resource, SERVICES, TABLE},
-    object::{Object as _, plain},
+    api::{Resource, SERVICES},
+    cache::Representation,
+    object::{Object as _, is_message, plain},
     route::list_path,
 };
 
@@ -58,7 +59,7 @@ pub fn list(cx: &Context, resource: &Resource) -> Html {
             .unwrap_or_else(|| widgets::empty("Not found", "The cluster does not serve this resource."));
     };
     let namespace = if entry.is("namespaced") { cx.namespace } else { "" };
-    let objects = cx.watch(&resource.collection(namespace), "", TABLE);
+    let objects = cx.watch(&resource.collection(namespace), "", Representation::Table);
     // A table's rows have only the metadata, so links and endpoints need the whole objects.
     let whole = open::has_links(resource).then(|| cx.list(resource).data);
     let whole = |row: &Value| whole.as_ref()?.get(row.namespace(), row.name());
@@ -69,20 +70,21 @@ pub fn list(cx: &Context, resource: &Resource) -> Html {
             .map(|(tone, text)| (tone as i64, text))
             .unwrap_or_default()
     };
-    let matches = |object: &&Value| {
-        cx.search.is_empty() || {
-            let cells = object["cells"].to_string();
-            let labels = label_text(object);
-            cx.matches(&[
-                object.name(),
-                object.namespace(),
-                &cells,
-                &labels,
-                &state_key(object).1,
-            ])
-        }
-    };
-    let rows: Vec<_> = objects.data.iter().filter(matches).collect();
+    let texts = |row: &Value| Vec::from_iter(row.items("cells").iter().map(plain).chain([state_key(row).1]));
+    let rows: Vec<_> = objects
+        .data
+        .iter()
+        .filter(|row| cx.finds(row, || texts(row)))
+        .collect();
+    let mut columns = Vec::from_iter(objects.data.columns.iter().enumerate());
+    columns.retain(|(_, column)| column.int("priority") == 0);
+    // The link to the object stands for the server's column of names, which is the first if there is one.
+    if columns
+        .first()
+        .is_some_and(|(_, column)| column["name"] == "Name")
+    {
+        columns.remove(0);
+    }
     let mut table = Table::new(cx, |object| object)
         .name(|object| cx.link_to(resource, object))
         .when(entry.is("namespaced") && namespace.is_empty(), Table::namespace);
@@ -91,15 +93,14 @@ pub fn list(cx: &Context, resource: &Resource) -> Html {
             |row| html! { @if let Some((tone, text)) = state(row) { (widgets::badge((tone, &text))) } };
         table = table.column("Status", state_key, cell);
     }
-    for (index, column) in objects.data.columns.iter().enumerate() {
-        // The column is left out because the server prints 80 and 443 for every Ingress.
-        if *resource == INGRESSES && column["name"] == "Ports" {
-            continue;
-        }
-        // The server's ages would stand still between events.
-        if column.int("priority") == 0 && !matches!(column.text("name"), "Name" | "Age" | "Created At") {
-            table = table.text(column.text("name"), move |object| plain(&object["cells"][index]));
-        }
+    for (index, column) in columns {
+        let text = move |row: &Value| plain(&row["cells"][index]);
+        let cell = move |row| {
+            let text = text(row);
+            // A sentence, such as the message of an event or a condition, may quote a Secret.
+            html! { @if text.contains(' ') || is_message(column.text("name")) { (cx.filtered(&text, row)) } @else { (text) } }
+        };
+        table = table.by_text(column.text("name"), text, cell);
     }
     if open::has_links(resource) {
         let links =
@@ -108,16 +109,8 @@ pub fn list(cx: &Context, resource: &Resource) -> Html {
     }
     html! {
         (widgets::heading(&plural_title(entry.text("kind"), &resource.plural), discovery.data.text("groupVersion")))
-        section.card { (widgets::unavailable(&objects).unwrap_or_else(|| table.age().render(rows, &resource.plural))) }
+        section.card { (widgets::unavailable(&objects).unwrap_or_else(|| table.render(rows, &resource.plural))) }
     }
-}
-
-/// Returns the labels as `key=value` words, for searching.
-pub fn label_text(object: &Value) -> String {
-    object
-        .entries("metadata.labels")
-        .map(|(key, value)| format!("{key}={} ", plain(value)))
-        .collect()
 }
 
 /// Spells a resource's plural with the capitals of its kind: `NetworkPolicies`.

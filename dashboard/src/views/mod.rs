@@ -6,6 +6,7 @@ mod autoscaler;
 mod chart;
 mod claim;
 mod containers;
+mod context;
 mod detail;
 pub mod dialogs;
 mod events;
@@ -19,24 +20,21 @@ mod overview;
 mod pod;
 mod problems;
 mod releases;
+mod revisions;
 mod search;
 mod service;
 mod table;
 mod widgets;
 mod workload;
 
-use std::{cell::Cell, time::Duration};
+use std::time::Duration;
 
-use maud::{Html, html};
-use serde_json::Value;
-use skiff_diagnosis::Report;
-
+use self::context::Context;
 pub use self::{detail::chosen_logs, frame::shell};
 use crate::{
-    api::{CLAIMS, JSON, NODE_METRICS, NODES, PODS, Resource},
-    cache::{Cache, Collection, Snapshot, usage::Usage},
-    object::Object as _,
-    route::{Page, Route, object_path},
+    api::{CLAIMS, NODE_METRICS, NODES, PODS},
+    cache::Cache,
+    route::{Page, Route},
 };
 
 /// For documents that rarely change, such as discovery.
@@ -80,101 +78,5 @@ pub fn render(cache: &Cache, cluster: &str, route: &Route) -> RenderedPage {
     RenderedPage {
         html: frame::frame(&cx, cluster, content).into_string(),
         is_loading: cx.is_loading.get(),
-    }
-}
-
-/// The inputs of one rendering.
-struct Context<'a> {
-    cache: &'a Cache,
-    route: &'a Route,
-    /// The namespace filter; empty for all.
-    namespace: &'a str,
-    /// The search text in lower case.
-    search: String,
-    is_loading: Cell<bool>,
-    /// Whether the user may not list pods across namespaces.
-    is_confined: bool,
-}
-
-impl<'a> Context<'a> {
-    fn new(cache: &'a Cache, route: &'a Route) -> Self {
-        Self {
-            cache,
-            route,
-            namespace: route.get("ns"),
-            search: route.get("q").to_lowercase(),
-            is_loading: Cell::new(false),
-            is_confined: false,
-        }
-    }
-
-    fn track<T>(&self, snapshot: Snapshot<T>) -> Snapshot<T> {
-        self.is_loading
-            .set(self.is_loading.get() || snapshot.is_loading());
-        snapshot
-    }
-
-    fn track_report(&self, report: Report) -> Report {
-        self.is_loading.set(self.is_loading.get() || report.is_loading());
-        report
-    }
-
-    /// Reads the objects that pass the namespace filter.
-    fn list(&self, resource: &Resource) -> Snapshot<Collection> {
-        self.list_in(resource, self.namespace, "")
-    }
-
-    fn list_in(&self, resource: &Resource, namespace: &str, fields: &str) -> Snapshot<Collection> {
-        self.watch(&resource.collection(namespace), fields, JSON)
-    }
-
-    fn watch(&self, path: &str, fields: &str, accept: &'static str) -> Snapshot<Collection> {
-        self.track(self.cache.cluster.collection(path, fields, accept))
-    }
-
-    fn nodes(&self) -> Snapshot<Collection> {
-        self.track(self.cache.cluster.nodes())
-    }
-
-    fn document(&self, path: &str, interval: Duration) -> Snapshot<Value> {
-        self.track(self.cache.cluster.document(path, interval))
-    }
-
-    fn usage(&self, metrics: &Resource, namespace: &str) -> Snapshot<Usage> {
-        self.track(self.cache.usage(&metrics.collection(namespace)))
-    }
-
-    /// Whether every word of the search occurs in one of the texts.
-    fn matches(&self, texts: &[&str]) -> bool {
-        let mut words = self.search.split_whitespace();
-        words.all(|word| texts.iter().any(|text| text.to_lowercase().contains(word)))
-    }
-
-    fn href(&self, resource: &Resource, object: &Value) -> String {
-        self.route
-            .to(&object_path(resource, object.namespace(), object.name()))
-    }
-
-    fn link(&self, resource: &Resource, namespace: &str, name: &str) -> Html {
-        html! { @if !name.is_empty() { a href=(self.route.to(&object_path(resource, namespace, name))) { (name) } } }
-    }
-
-    fn link_to(&self, resource: &Resource, object: &Value) -> Html {
-        self.link(resource, object.namespace(), object.name())
-    }
-
-    /// Links to the object that an owner reference, an event or a scale target names.
-    fn link_reference(&self, namespace: &str, reference: &Value) -> Html {
-        let kind = reference.text("kind");
-        let name = reference.text("name");
-        let api_version = reference["apiVersion"].as_str().unwrap_or("v1");
-        let discovery = self.document(&Resource::new(api_version, "").discovery(), SLOW_POLL);
-        let found = kinds::served(&discovery.data).find(|entry| entry["kind"] == kind);
-        html! {
-            span.muted { (kind) " " }
-            @if let Some(entry) = found {
-                (self.link(&Resource::new(api_version, entry.text("name")), if entry.is("namespaced") { namespace } else { "" }, name))
-            } @else { (name) }
-        }
     }
 }

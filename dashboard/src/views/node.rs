@@ -7,7 +7,6 @@ use serde_json::Value;
 
 use super::{
     Context,
-    kinds::label_text,
     table::{Table, by_amount},
     widgets,
 };
@@ -22,7 +21,7 @@ pub fn page(cx: &Context) -> Html {
     let rows = nodes
         .data
         .iter()
-        .filter(|node| cx.matches(&[node.name(), &state(node).1, &label_text(node)]));
+        .filter(|node| cx.finds(node, || vec![state(node).1]));
     html! {
         (widgets::heading("Nodes", "State and usage"))
         section.card { (widgets::unavailable(&nodes).unwrap_or_else(|| table(cx, rows.collect()))) }
@@ -39,10 +38,12 @@ pub fn state(node: &Value) -> (Tone, String) {
 }
 
 pub fn table(cx: &Context, rows: Vec<&Value>) -> Html {
-    let pods = cx.list(&PODS).data;
+    // Nodes have no namespace, so the namespace filter does not apply to their pods.
+    let pods = cx.list_in(&PODS, "", "");
     let usage = cx.usage(&NODE_METRICS, "");
     let mut pod_counts = HashMap::<&str, usize>::new();
     for pod in pods
+        .data
         .iter()
         .filter(|pod| !matches!(pod.text("status.phase"), "Succeeded" | "Failed"))
     {
@@ -71,17 +72,15 @@ pub fn table(cx: &Context, rows: Vec<&Value>) -> Html {
             |node| cell(node, "memory", bytes(node), format::bytes),
         )
         .text("Pods", |node| {
+            if !pods.loaded {
+                return "–".into();
+            }
             pod_counts.get(node.name()).unwrap_or(&0).to_string()
         })
         .text("Version", |node| {
             node.text("status.nodeInfo.kubeletVersion").to_owned()
         })
-        .text("Roles", |node| {
-            let roles = node
-                .entries("metadata.labels")
-                .filter_map(|(key, _)| key.strip_prefix("node-role.kubernetes.io/"));
-            Vec::from_iter(roles).join(", ")
-        })
+        .text("Roles", |node| printed(&NODES, node, "Roles"))
         .age()
         .render(rows, "nodes")
 }

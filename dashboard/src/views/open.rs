@@ -116,6 +116,17 @@ fn host(cx: &Context, name: &str, address: &str) -> String {
 
 pub fn of_rule(cx: &Context, ingress: &Value, rule: &IngressRule) -> Option<Url> {
     let address = balancer_host(ingress)?;
+    // A default backend serves only the hosts of its Ingress's rules, if there are any.
+    let hosts = ingress.items("spec.rules").iter().map(|rule| rule.text("host"));
+    let host_of_default = hosts.min_by_key(|host| host.contains('*')).unwrap_or_default();
+    let rule = &IngressRule {
+        host: if rule.is_default() {
+            host_of_default
+        } else {
+            rule.host
+        },
+        ..*rule
+    };
     let is_tls = rule.has_tls(ingress);
     let ports = Vec::from_iter(
         ingress.at("status.loadBalancer.ingress")[0]

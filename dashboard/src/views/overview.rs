@@ -6,7 +6,7 @@ use skiff_diagnosis::{Problem, Verdict};
 
 use super::{
     Context, FAST_POLL, chart, node, problems,
-    table::{PAGE_ROWS, nothing, paginate},
+    table::{PAGE_ROWS, Table, nothing, paginate},
     widgets::{self, badge, card},
 };
 use crate::{
@@ -50,7 +50,7 @@ pub fn page(cx: &Context) -> Html {
             @else if report.verdict() == Verdict::Incomplete { p.fine { (badge((Tone::Idle, "Incomplete"))) "No problem was found in what could be checked." } }
             @else if report.verdict() == Verdict::Warnings { p.fine { (badge((Tone::Warn, "Warnings"))) "There are warnings, but no failures." } }
             @else { p.fine { (badge((Tone::Good, "Healthy"))) "No problems found." } }
-            (problems::remarks(&report))
+            (problems::remarks(cx, &report))
         }
         (chart::usage(&usage, |_, _| true))
         @if !nodes.is_forbidden() { (card("Nodes", widgets::unavailable(&nodes).unwrap_or_else(|| node_table(cx, &nodes.data)))) }
@@ -126,20 +126,20 @@ fn members(cx: &Context) -> Html {
         (.., true) => (Tone::Good, "Leader"),
         _ => (Tone::Idle, "Follower"),
     };
-    let rows = html! {
-        @for member in answer.data.items("members") {
-            tr {
-                td { (member.text("name")) }
-                td { (badge(state(member))) }
-                td { (member.text("role")) }
-                td { (member.text("address")) }
-                td data-label="Entries behind" { (member["lag"].as_u64().map_or("–".into(), |lag| lag.to_string())) }
-                td { (member.text("version")) }
-            }
-        }
-    };
+    let table = Table::<&Value>::section(cx, "members")
+        .text("Name", |member| member.text("name").into())
+        .state("State", |member| {
+            let (tone, state) = state(member);
+            (tone, state.into())
+        })
+        .text("Role", |member| member.text("role").into())
+        .text("Address", |member| member.text("address").into())
+        .text("Entries behind", |member| {
+            member["lag"].as_u64().map_or("–".into(), |lag| lag.to_string())
+        })
+        .text("Version", |member| member.text("version").into());
     let table = html! {
-        (widgets::plain_table(&["Name", "State", "Role", "Address", "Entries behind", "Version"], rows))
+        (table.render(answer.data.items("members").iter().collect(), "members"))
         @if let Some(count) = tolerated_failures(cx) { p.note { "Further failures that the quorum survives: " (count) } }
         @if let Some(failure) = &answer.failure { p.note { "Out of date: " (failure) } }
     };

@@ -5,9 +5,8 @@ use serde_json::Value;
 
 use super::{
     Context, chart,
-    kinds::label_text,
     table::{Table, by_amount},
-    widgets::{self, badge, card, fact},
+    widgets::{self, card, fact},
 };
 use crate::{
     api::{CLAIMS, CONFIG_MAPS, NODES, POD_METRICS, PODS, SECRETS},
@@ -42,16 +41,7 @@ pub fn table(
         return state;
     }
     let usage = cx.usage(&POD_METRICS, namespace);
-    let matches = |pod: &Value| {
-        cx.search.is_empty()
-            || cx.matches(&[
-                pod.name(),
-                pod.namespace(),
-                &pod_status(pod).1,
-                pod.text("spec.nodeName"),
-                &label_text(pod),
-            ])
-    };
+    let matches = |pod: &Value| cx.finds(pod, || vec![pod_status(pod).1, pod.text("spec.nodeName").into()]);
     let rows = pods
         .data
         .iter()
@@ -65,10 +55,7 @@ pub fn table(
         .when(namespace.is_empty(), Table::namespace)
         .state("Status", pod_status)
         .text("Ready", |pod| printed(&PODS, pod, "Ready"))
-        // The time of the last restart is left out, because it would stand still between changes.
-        .text("Restarts", |pod| {
-            printed(&PODS, pod, "Restarts").split(' ').take(1).collect()
-        })
+        .text("Restarts", |pod| printed(&PODS, pod, "Restarts"))
         .when(usage.loaded, |table| {
             table
                 .column(
@@ -111,20 +98,31 @@ pub fn sections(cx: &Context, pod: &Value) -> Html {
             .collect::<Vec<_>>()
             .join(", ")
     };
-    let rows = html! { @for container in containers(pod) {
-        @let status = container_statuses(pod).find(|status| status["name"] == container["name"]).unwrap_or(&Value::Null);
-        tr {
-            td { (container.text("name")) }
-            td { (badge(container_state(status))) }
-            td { code { (container.text("image")) } }
-            td data-label="Restarts" { (status.int("restartCount")) }
-            td data-label="Requests" { (amounts(container.at("resources.requests"))) }
-            td data-label="Limits" { (amounts(container.at("resources.limits"))) }
-        }
-    } };
+    let status = |container: &Value| {
+        let found = container_statuses(pod).find(|status| status["name"] == container["name"]);
+        found.unwrap_or(&Value::Null)
+    };
+    let table = Table::<&Value>::section(cx, "containers")
+        .text("Name", |container| container.text("name").into())
+        .state("State", |container| {
+            let (tone, state) = container_state(status(container));
+            (tone, state.into())
+        })
+        .by_text(
+            "Image",
+            |container| container.text("image").into(),
+            |container| html! { code { (container.text("image")) } },
+        )
+        .text("Restarts", |container| {
+            status(container).int("restartCount").to_string()
+        })
+        .text("Requests", |container| {
+            amounts(container.at("resources.requests"))
+        })
+        .text("Limits", |container| amounts(container.at("resources.limits")));
     html! {
         @if pod.at("status.phase") == "Running" { (chart::usage(&cx.usage(&POD_METRICS, pod.namespace()), |series, _| series == key)) }
-        (card("Containers", widgets::plain_table(&["Name", "State", "Image", "Restarts", "Requests", "Limits"], rows)))
+        (card("Containers", table.render(containers(pod).collect(), "containers")))
         (volumes(cx, pod.namespace(), pod, &[]))
     }
 }
@@ -162,19 +160,36 @@ pub fn volumes(cx: &Context, namespace: &str, pod: &Value, claim_templates: &[Va
                 }
             }
         }
+        "volumeClaimTemplate" => html! { (source.text("spec.resources.requests.storage")) " per pod" },
         _ => html! { (source.text("path")) },
     };
-    let rows = html! {
-        @for volume in volumes { @for (kind, details) in volume.as_object().into_iter().flatten().filter(|(key, _)| *key != "name") {
-            tr { td { (volume.text("name")) } td { (kind) } td { (source(kind, details)) } td { (mounts(volume.text("name"))) } }
-        } }
-        @for claim in claim_templates { tr {
-            td { (claim.name()) } td { "volumeClaimTemplate" }
-            td { (claim.text("spec.resources.requests.storage")) " per pod" } td { (mounts(claim.name())) }
-        } }
-    };
+    // A row has the volume's name, its type and the details of that type.
+    let of_volumes = volumes.iter().flat_map(|volume| {
+        let fields = volume
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(key, _)| *key != "name");
+        fields.map(|(kind, details)| (volume.text("name"), kind.as_str(), details))
+    });
+    let of_templates = claim_templates
+        .iter()
+        .map(|claim| (claim.name(), "volumeClaimTemplate", claim));
+    let table = Table::<(&str, &str, &Value)>::section(cx, "volumes")
+        .text("Name", |(name, ..)| name.into())
+        .text("Type", |(_, kind, _)| kind.into())
+        .by_text(
+            "Source",
+            |(_, kind, details)| source(kind, details).into_string(),
+            |(_, kind, details)| source(kind, details),
+        )
+        .by_text(
+            "Mounted at",
+            |(name, ..)| mounts(name).into_string(),
+            |(name, ..)| mounts(name),
+        );
     card(
         "Volumes",
-        widgets::plain_table(&["Name", "Type", "Source", "Mounted at"], rows),
+        table.render(of_volumes.chain(of_templates).collect(), "volumes"),
     )
 }

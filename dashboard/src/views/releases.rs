@@ -6,29 +6,23 @@ use maud::{Html, html};
 use serde_json::Value;
 
 use super::{
-    Context, table,
+    Context,
+    table::Table,
     widgets::{self, badge, card, fact},
 };
 use crate::{
-    api::{SECRETS, TABLE, escape},
-    cache::{Collection, Snapshot},
-    format,
+    api::{SECRETS, escape},
+    cache::{Collection, Representation, Snapshot},
     helm::{self, Release},
     object::{Object as _, Tone},
 };
 
-const COLUMNS: [&str; 7] = [
-    "Name",
-    "Namespace",
-    "Status",
-    "Revision",
-    "Chart",
-    "App version",
-    "Updated",
-];
-
 fn records(cx: &Context, namespace: &str) -> Snapshot<Collection> {
-    cx.watch(&SECRETS.collection(namespace), helm::RECORDS, TABLE)
+    cx.watch(
+        &SECRETS.collection(namespace),
+        helm::RECORDS,
+        Representation::Metadata,
+    )
 }
 
 /// Returns the records of each release by namespace and name, newest first.
@@ -62,35 +56,53 @@ fn state(record: &Value) -> (Tone, &str) {
     }
 }
 
-/// Renders the cells of a record, from the column "Status" on.
-fn cells(cx: &Context, record: &Value) -> Html {
-    let chart = cx.track(cx.cache.release(record, "chart", Release::chart));
-    html! {
-        td { (badge(state(record))) }
-        td data-label="Revision" { (revision(record)) }
-        td data-label="Chart" { @if let Some(failure) = &chart.failure { span.bad { (failure) } } @else { (chart.data.text("chart")) } }
-        td data-label="App version" { (chart.data.text("appVersion")) }
-        td data-label="Updated" { (format::age(record.time("metadata.creationTimestamp"))) " ago" }
-    }
+fn summary(cx: &Context, record: &Value) -> Snapshot<Value> {
+    cx.track(cx.cache.release(record, "summary", Release::summary))
+}
+
+/// Adds the columns that `helm list` and `helm history` have in common.
+fn with_revision<'a>(cx: &'a Context<'a>, table: Table<'a, &'a Value>) -> Table<'a, &'a Value> {
+    let chart = move |record| {
+        let summary = summary(cx, record);
+        html! { @if let Some(failure) = &summary.failure { span.bad { (failure) } } @else { (summary.data.text("chart")) } }
+    };
+    table
+        .state("Status", |record| {
+            let (tone, state) = state(record);
+            (tone, state.into())
+        })
+        .text("Revision", |record| revision(record).to_string())
+        .by_text(
+            "Chart",
+            move |record| summary(cx, record).data.text("chart").into(),
+            chart,
+        )
+        .text("App version", move |record| {
+            summary(cx, record).data.text("appVersion").into()
+        })
+        .since("Updated", |record| record.time("metadata.creationTimestamp"))
 }
 
 pub fn page(cx: &Context) -> Html {
     let records = records(cx, cx.namespace);
-    let mut releases = Vec::from_iter(histories(&records.data));
-    releases.retain(|((namespace, name), history)| cx.matches(&[namespace, name, state(history[0]).1]));
-    let (shown, pager) = table::paginate(cx, &releases, table::PAGE_ROWS);
-    let rows = html! { @for ((namespace, name), history) in shown { tr {
-        td { a href=(cx.route.to(&format!("/helm/{}/{}", escape(namespace), escape(name)))) { (name) } }
-        td data-label="Namespace" { (namespace) }
-        (cells(cx, history[0]))
-    } } };
+    let latest = histories(&records.data).into_values().map(|history| history[0]);
+    let rows = Vec::from_iter(latest.filter(|record| {
+        cx.matches(&[
+            record.namespace(),
+            record.text("metadata.labels.name"),
+            state(record).1,
+        ])
+    }));
+    let link = |record: &Value| {
+        let name = record.text("metadata.labels.name");
+        html! { a href=(cx.route.to(&format!("/helm/{}/{}", escape(record.namespace()), escape(name)))) { (name) } }
+    };
+    let table = Table::<&Value>::new(cx, |record| record)
+        .by_text("Name", |record| record.text("metadata.labels.name").into(), link)
+        .namespace();
     html! {
         (widgets::heading("Helm releases", "The latest revision of each"))
-        section.card {
-            @if let Some(state) = widgets::unavailable(&records) { (state) }
-            @else if shown.is_empty() { (table::nothing(cx, "releases")) }
-            @else { (widgets::plain_table(&COLUMNS, rows)) (pager) }
-        }
+        section.card { (widgets::unavailable(&records).unwrap_or_else(|| with_revision(cx, table).render(rows, "releases"))) }
     }
 }
 
@@ -102,20 +114,21 @@ pub fn detail(cx: &Context, namespace: &str, name: &str) -> Html {
         return html! { (widgets::heading(name, "Helm release")) section.card { (state) } };
     };
     let latest = history[0];
-    let (shown, pager) = table::paginate(cx, &history, table::PAGE_ROWS);
-    let rows = html! { @for record in shown { tr { (cells(cx, record)) } } };
+    let table = with_revision(cx, Table::new(cx, |record| record)).message("Description", |record| {
+        cx.filtered(summary(cx, record).data.text("description"), record)
+    });
     html! {
         div.heading { div {
             h1 { span { (name) } (badge(state(latest))) }
             p.muted { a href=(cx.route.to("/helm")) { "Helm release" } " in " (namespace) }
         } }
         section.card { dl.facts {
-            (fact("Chart", cx.cache.release(latest, "chart", Release::chart).data.text("chart")))
+            (fact("Chart", summary(cx, latest).data.text("chart")))
             (fact("Record", cx.link_to(&SECRETS, latest)))
-            @for part in ["Values", "Notes", "Description"] { dt { (part) } (widgets::secret(latest, &format!("{}/{part}", latest.name()))) }
+            @for part in ["Values", "Notes"] { dt { (part) } (widgets::secret(cx, latest, &format!("{}/{part}", latest.name()))) }
         } }
         (card("Objects", objects(cx, latest)))
-        (card("History", html! { (widgets::plain_table(&COLUMNS[2..], rows)) (pager) }))
+        (card("History", table.render(history, "revisions")))
     }
 }
 
@@ -123,24 +136,26 @@ fn objects(cx: &Context, record: &Value) -> Html {
     let manifest = cx.track(cx.cache.release(record, "objects", Release::objects));
     let kinds = cx.track(cx.cache.cluster.kinds());
     let objects = manifest.data.as_array().map_or(&[][..], Vec::as_slice);
-    let row = |object: &Value| {
+    let kind = |object: &Value| {
         let (group, _) = object.text("apiVersion").split_once('/').unwrap_or_default();
-        let kind = kinds.data.get(group, object.text("kind"));
-        let name = object.text("name");
-        let namespace = match object.text("namespace") {
-            _ if kind.is_some_and(|kind| !kind.is_namespaced) => "",
-            "" => record.namespace(),
-            other => other,
-        };
-        html! { tr {
-            td { @if let Some(kind) = kind { (cx.link(&kind.resource, namespace, name)) } @else { (name) } }
-            td { (object.text("kind")) }
-            td data-label="Namespace" { (namespace) }
-        } }
+        kinds.data.get(group, object.text("kind"))
     };
+    let namespace = |object: &Value| match object.text("namespace") {
+        _ if kind(object).is_some_and(|kind| !kind.is_namespaced) => String::new(),
+        "" => record.namespace().into(),
+        other => other.into(),
+    };
+    let link = |object: &Value| {
+        let name = object.text("name");
+        html! { @if let Some(kind) = kind(object) { (cx.link(&kind.resource, &namespace(object), name)) } @else { (name) } }
+    };
+    let table = Table::<&Value>::section(cx, "objects")
+        .by_text("Name", |object| object.text("name").into(), link)
+        .text("Kind", |object| object.text("kind").into())
+        .text("Namespace", namespace);
     html! {
         @if let Some(failure) = &manifest.failure { p.note { "Cannot be read: " (failure) } }
-        @else { (widgets::plain_table(&["Name", "Kind", "Namespace"], html! { @for object in objects { (row(object)) } })) }
+        @else { (table.render(objects.iter().collect(), "objects")) }
         @if objects.len() == helm::MAX_OBJECTS { p.note { "Only the first " (objects.len()) " are shown." } }
     }
 }

@@ -8,11 +8,12 @@ use super::{Context, widgets};
 use crate::{
     format,
     object::{Object as _, Tone},
+    order,
 };
 
 pub const PAGE_ROWS: usize = 50;
 
-/// Rows sort by the number, then by the text.
+/// Rows sort by the number, then by the value of the text, as [`order`] reads it.
 pub type SortKey = (i64, String);
 
 pub fn newest_first(time: Option<Timestamp>) -> SortKey {
@@ -21,6 +22,8 @@ pub fn newest_first(time: Option<Timestamp>) -> SortKey {
 
 struct Column<'a, T> {
     title: &'a str,
+    /// The name in the URL, which differs from the title if an earlier column has the same.
+    id: String,
     key: Box<dyn Fn(T) -> SortKey + 'a>,
     cell: Box<dyn Fn(T) -> Html + 'a>,
 }
@@ -29,6 +32,8 @@ pub struct Table<'a, T> {
     cx: &'a Context<'a>,
     object: fn(T) -> &'a Value,
     columns: Vec<Column<'a, T>>,
+    /// The name of a table that is one section of a page. It has an order of its own, and no pages.
+    section: Option<&'a str>,
 }
 
 impl<'a, T: Copy + 'a> Table<'a, T> {
@@ -38,6 +43,15 @@ impl<'a, T: Copy + 'a> Table<'a, T> {
             cx,
             object,
             columns: Vec::new(),
+            section: None,
+        }
+    }
+
+    /// Starts a short table, whose rows need not be objects.
+    pub fn section(cx: &'a Context<'a>, name: &'a str) -> Self {
+        Self {
+            section: Some(name),
+            ..Self::new(cx, |_| &Value::Null)
         }
     }
 
@@ -47,25 +61,46 @@ impl<'a, T: Copy + 'a> Table<'a, T> {
         key: impl Fn(T) -> SortKey + 'a,
         cell: impl Fn(T) -> Html + 'a,
     ) -> Self {
+        let is_repeated = self.columns.iter().any(|column| column.title == title);
         self.columns.push(Column {
             title,
+            id: if is_repeated {
+                format!("{title} {}", self.columns.len())
+            } else {
+                title.into()
+            },
             key: Box::new(key),
             cell: Box::new(cell),
         });
         self
     }
 
-    /// Adds a column of text, which sorts by its leading number if it has one.
+    /// Adds a column that sorts by a text, and shows `cell`.
+    pub fn by_text(
+        self,
+        title: &'a str,
+        text: impl Fn(T) -> String + 'a,
+        cell: impl Fn(T) -> Html + 'a,
+    ) -> Self {
+        self.column(title, move |row| (0, text(row)), cell)
+    }
+
     pub fn text(self, title: &'a str, text: impl Fn(T) -> String + Copy + 'a) -> Self {
-        let key = move |row| {
-            let text = text(row);
-            let digits = text.split(|c: char| !c.is_ascii_digit()).next();
-            (
-                digits.and_then(|digits| digits.parse().ok()).unwrap_or_default(),
-                text,
-            )
-        };
-        self.column(title, key, move |row| html! { (text(row)) })
+        self.by_text(title, text, move |row| html! { (text(row)) })
+    }
+
+    /// Adds a column of sentences, which may wrap.
+    pub fn message(self, title: &'a str, text: impl Fn(T) -> String + Copy + 'a) -> Self {
+        self.by_text(title, text, move |row| html! { span.message { (text(row)) } })
+    }
+
+    /// Adds a column of the times since events.
+    pub fn since(self, title: &'a str, time: impl Fn(T) -> Option<Timestamp> + Copy + 'a) -> Self {
+        self.column(
+            title,
+            move |row| newest_first(time(row)),
+            move |row| html! { (format::age(time(row))) },
+        )
     }
 
     /// Adds a column of badges, which sorts the worst state first.
@@ -89,9 +124,7 @@ impl<'a, T: Copy + 'a> Table<'a, T> {
 
     pub fn age(self) -> Self {
         let object = self.object;
-        let created = move |row| object(row).time("metadata.creationTimestamp");
-        let key = move |row| newest_first(created(row));
-        self.column("Age", key, move |row| html! { (format::age(created(row))) })
+        self.since("Age", move |row| object(row).time("metadata.creationTimestamp"))
     }
 
     /// Applies a step only if the condition holds.
@@ -102,26 +135,30 @@ impl<'a, T: Copy + 'a> Table<'a, T> {
     /// `noun` names the rows in the empty state.
     pub fn render(self, mut rows: Vec<T>, noun: &str) -> Html {
         let cx = self.cx;
-        if rows.is_empty() {
+        if rows.is_empty() && self.section.is_none() {
             return nothing(cx, noun);
         }
-        let sort = cx.route.get("sort");
-        let (sorted, descending) = sort
-            .strip_prefix('-')
-            .map_or((sort, false), |title| (title, true));
-        if let Some(column) = self.columns.iter().find(|column| column.title == sorted) {
-            rows.sort_by_cached_key(|row| (column.key)(*row));
+        let parameter = self.section.map_or("sort".into(), |name| format!("sort-{name}"));
+        let sort = cx.route.get(&parameter);
+        let (sorted, descending) = sort.strip_prefix('-').map_or((sort, false), |id| (id, true));
+        if let Some(column) = self.columns.iter().find(|column| column.id == sorted) {
+            rows = sorted_by(rows, &column.key);
             if descending {
                 rows.reverse();
             }
         }
-        let (rows, pager) = paginate(cx, &rows, PAGE_ROWS);
+        let size = if self.section.is_some() {
+            rows.len().max(1)
+        } else {
+            PAGE_ROWS
+        };
+        let (rows, pager) = paginate(cx, &rows, size);
         html! {
             div.scroll { table {
                 thead { tr { @for column in &self.columns {
-                    @let order = (column.title == sorted).then_some(if descending { "descending" } else { "ascending" });
-                    @let next = format!("{}{}", if column.title == sort { "-" } else { "" }, column.title);
-                    th scope="col" aria-sort=[order] { a href=(cx.route.with("sort", &next)) data-stay { (column.title) } }
+                    @let order = (column.id == sorted).then_some(if descending { "descending" } else { "ascending" });
+                    @let next = format!("{}{}", if column.id == sort { "-" } else { "" }, column.id);
+                    th scope="col" aria-sort=[order] { a href=(cx.route.with(&parameter, &next)) data-stay { (column.title) } }
                 } } }
                 tbody { @for row in rows {
                     tr data-key=((self.object)(*row).uid()) { @for column in &self.columns { td data-label=(column.title) { ((column.cell)(*row)) } } }
@@ -130,6 +167,14 @@ impl<'a, T: Copy + 'a> Table<'a, T> {
             (pager)
         }
     }
+}
+
+fn sorted_by<T: Copy>(rows: Vec<T>, key: impl Fn(T) -> SortKey) -> Vec<T> {
+    let keys = Vec::from_iter(rows.iter().map(|row| key(*row)));
+    let values = order::keys(&Vec::from_iter(keys.iter().map(|(_, text)| text.as_str())));
+    let mut indexes = Vec::from_iter(0..rows.len());
+    indexes.sort_by_key(|&index| (keys[index].0, &values[index]));
+    indexes.into_iter().map(|index| rows[index]).collect()
 }
 
 /// The empty state of a list, which names the filter that emptied it.

@@ -3,11 +3,13 @@
 use maud::{Html, ToHtml, html};
 use serde_json::Value;
 
+use super::Context;
 use crate::{
-    api::Failure,
+    api::{Failure, SECRETS},
     cache::{Snapshot, traffic::Measure},
     format,
     object::{Object as _, Tone, plain},
+    secret_filter::HIDDEN,
 };
 
 pub fn heading(title: &str, subtitle: &str) -> Html {
@@ -87,7 +89,10 @@ pub fn fact(name: &str, value: impl ToHtml) -> Html {
 
 /// Renders the `dd` of a value that the browser fetches only on request. The value is hidden again when its
 /// Secret changes.
-pub fn secret(secret: &Value, key: &str) -> Html {
+pub fn secret(cx: &Context, secret: &Value, key: &str) -> Html {
+    if !cx.may("get", &SECRETS, "", secret.namespace(), secret.name()) {
+        return html! { dd.muted { (HIDDEN) } };
+    }
     html! { dd.secret data-key={ (key) " " (secret.text("metadata.resourceVersion")) } data-keep {
         button data-secret=(key) aria-pressed="false" { "Reveal" } pre {}
     } }
@@ -106,9 +111,4 @@ pub fn labels(map: &Value) -> Html {
 
 pub fn icon(path: &str) -> Html {
     html! { svg.icon viewBox="0 0 24 24" aria-hidden="true" { path d=(path) {} } }
-}
-
-/// A table that is too short to need sorting or paging.
-pub fn plain_table(titles: &[&str], rows: Html) -> Html {
-    html! { div.scroll { table { thead { tr { @for title in titles { th scope="col" { (title) } } } } tbody { (rows) } } } }
 }

@@ -1,23 +1,18 @@
 //! Workloads: rollout progress and revisions.
 
-use std::cmp::Reverse;
-
 use jiff::Timestamp;
 use maud::{Html, html};
 use serde_json::Value;
 use skiff_resources::kinds::cron_job::Schedule;
 
 use super::{
-    Context, autoscaler, chart,
-    kinds::label_text,
-    pod,
+    Context, autoscaler, chart, pod, revisions,
     table::Table,
-    widgets::{self, badge, card, fact},
+    widgets::{self, card, fact},
 };
 use crate::{
     api::{
-        AUTOSCALERS, CRON_JOBS, DAEMON_SETS, DEPLOYMENTS, JOBS, POD_METRICS, PODS, REPLICA_SETS, REVISIONS,
-        Resource, STATEFUL_SETS,
+        AUTOSCALERS, CRON_JOBS, DAEMON_SETS, DEPLOYMENTS, JOBS, POD_METRICS, PODS, Resource, STATEFUL_SETS,
     },
     cache::Collection,
     format,
@@ -179,7 +174,8 @@ impl<'a> Workload<'a> {
         } = self.replicas();
         html! { @if self.kind == Kind::CronJob { code { (self.object.text("spec.schedule")) } (self.runs()) } @else {
             span.gauge {
-                (widgets::bar(self.state().0, ready as f64, desired as f64)) (ready) "/" (desired)
+                (widgets::bar(self.state().0, ready as f64, desired.max(ready) as f64))
+                @if self.kind == Kind::Job { (printed(&JOBS, self.object, "Completions")) } @else { (ready) "/" (desired) }
                 @if updated < existing { span.muted { (updated) " updated" } }
             }
         } }
@@ -204,7 +200,7 @@ impl<'a> Workload<'a> {
         move |labels| selectors.iter().any(|selector| selects(selector, labels))
     }
 
-    fn children(self, objects: &Collection) -> impl Iterator<Item = &Value> {
+    pub fn children(self, objects: &Collection) -> impl Iterator<Item = &Value> {
         objects.iter().filter(move |child| {
             child
                 .controller()
@@ -251,46 +247,13 @@ impl<'a> Workload<'a> {
         html! {
             (chart::usage(&usage, is_our_series))
             (card("Pods", pod::table(cx, &pods, namespace, |pod| is_ours(pod.at("metadata.labels")))))
-            @if self.rolls_out() { (card("Revisions", self.revisions(cx))) }
+            @if self.rolls_out() { (card("Revisions", revisions::table(cx, self))) }
             (pod::volumes(cx, namespace, self.template(), self.object.items("spec.volumeClaimTemplates")))
         }
     }
-
-    fn revisions(self, cx: &Context) -> Html {
-        let is_deployment = self.kind == Kind::Deployment;
-        let resource = if is_deployment { &REPLICA_SETS } else { &REVISIONS };
-        let history = cx.list_in(resource, self.object.namespace(), "");
-        let number = |revision: &Value| {
-            let annotation =
-                revision.at("metadata.annotations")["deployment.kubernetes.io/revision"].as_str();
-            revision["revision"]
-                .as_i64()
-                .or_else(|| annotation?.parse().ok())
-                .unwrap_or_default()
-        };
-        let mut revisions: Vec<_> = self.children(&history.data).collect();
-        revisions.sort_by_key(|revision| Reverse(number(revision)));
-        let rows = html! { @for (index, revision) in revisions.into_iter().enumerate() {
-            tr data-key=(revision.uid()) {
-                td data-label="Revision" { (number(revision)) }
-                td { (cx.link_to(resource, revision)) }
-                td { (images(revision.at(if is_deployment { "spec.template" } else { "data.spec.template" }))) }
-                td data-label="Ready" { @if is_deployment { (revision.int("status.readyReplicas")) "/" (revision.int("spec.replicas")) } @else { "–" } }
-                td data-label="Age" { (format::age(revision.time("metadata.creationTimestamp"))) }
-                td { @if index == 0 { (badge((Tone::Good, "Current"))) } @else {
-                    button data-verb="rollback" data-revision=(revision.name()) data-uid=(self.object.uid())
-                        data-question={ "Roll " (self.object.name()) " back to revision " (number(revision)) "?" }
-                        data-consequence="Its pods are replaced with pods of that revision's template." { "Roll back" }
-                } }
-            }
-        } };
-        widgets::unavailable(&history).unwrap_or_else(|| {
-            widgets::plain_table(&["Revision", "Name", "Images", "Ready", "Age", ""], rows)
-        })
-    }
 }
 
-fn images(template: &Value) -> Html {
+pub fn images(template: &Value) -> Html {
     html! { @for container in template.items("spec.containers") { code.chip { (container.text("image")) } } }
 }
 
@@ -298,16 +261,9 @@ pub fn page(cx: &Context) -> Html {
     let feeds = KINDS.map(|(kind, resource)| (kind, resource, cx.list(resource)));
     let autoscalers = cx.list(&AUTOSCALERS);
     let matches = |row: &Workload| {
-        let object = row.object;
-        let state = row.state().1;
-        cx.search.is_empty()
-            || cx.matches(&[
-                object.name(),
-                object.namespace(),
-                &row.resource.plural,
-                &state,
-                &label_text(object),
-            ])
+        cx.finds(row.object, || {
+            vec![row.resource.plural.to_string(), row.state().1]
+        })
     };
     let all = feeds.iter().flat_map(|(kind, resource, feed)| {
         feed.data.iter().map(|object| Workload {

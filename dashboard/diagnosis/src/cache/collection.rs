@@ -4,10 +4,11 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{AsyncBufReadExt as _, StreamExt as _};
 use serde_json::Value;
+use tokio::time::Instant;
 
 use super::{Feed, RETRY_INTERVAL};
 use crate::{
-    api::{Api, Failure, url},
+    api::{Api, Failure, JSON, url},
     object::Object as _,
 };
 
@@ -15,31 +16,71 @@ const PAGE_SIZE: &str = "500";
 const WATCH_SECONDS: u64 = 300;
 /// Between lists of a collection that is forbidden or not served.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(15);
+/// The shortest time between lists of a table that shows seconds, and of any other table.
+const TABLE_INTERVAL: Duration = Duration::from_secs(2);
+const SLOW_TABLE_INTERVAL: Duration = Duration::from_secs(30);
+/// The pause between lists of a table is at least this multiple of the time that one takes.
+const TABLE_PAUSE_FACTOR: u32 = 20;
+
+/// The form in which the server sends the objects of a collection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Representation {
+    /// Whole objects.
+    Objects,
+    /// Only their metadata.
+    Metadata,
+    /// The rows that `kubectl get` prints.
+    Table,
+}
+
+impl Representation {
+    /// Returns the `Accept` header of a list.
+    pub(super) fn for_list(self) -> &'static str {
+        match self {
+            Self::Objects => JSON,
+            Self::Metadata => "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io",
+            Self::Table => "application/json;as=Table;v=v1;g=meta.k8s.io,application/json",
+        }
+    }
+
+    fn for_watch(self) -> &'static str {
+        match self {
+            Self::Metadata => "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io",
+            other => other.for_list(),
+        }
+    }
+}
 
 /// The objects of one list and watch.
 #[derive(Clone, Default)]
 pub struct Collection {
     /// Column definitions, if this is a table. Each object is then `{metadata, cells}`.
     pub columns: Vec<Value>,
-    objects: BTreeMap<(String, String), Arc<Value>>,
+    /// The objects by `namespace/name`, which is the order of the server's lists.
+    objects: BTreeMap<String, Arc<Value>>,
 }
 
 impl Collection {
-    /// Iterates by namespace, then name.
+    /// Iterates in the order in which `kubectl get` prints.
     pub fn iter(&self) -> impl Iterator<Item = &Value> {
         self.objects.values().map(|object| &**object)
     }
 
     /// Iterates over one namespace, or over all for an empty one.
     pub(crate) fn within(&self, namespace: &str) -> impl Iterator<Item = &Arc<Value>> {
-        let rest = self.objects.range((namespace.to_owned(), String::new())..);
-        rest.take_while(move |(key, _)| namespace.is_empty() || key.0 == namespace)
+        let prefix = if namespace.is_empty() {
+            String::new()
+        } else {
+            format!("{namespace}/")
+        };
+        let rest = self.objects.range(prefix.clone()..);
+        rest.take_while(move |(key, _)| key.starts_with(&prefix))
             .map(|(_, object)| object)
     }
 
     /// Finds an object. The namespace of a cluster-scoped object is empty.
     pub fn get(&self, namespace: &str, name: &str) -> Option<&Arc<Value>> {
-        self.objects.get(&(namespace.to_owned(), name.to_owned()))
+        self.objects.get(&format!("{namespace}/{name}"))
     }
 
     /// Adds or replaces an object, without its `managedFields`.
@@ -47,12 +88,21 @@ impl Collection {
         if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
             metadata.remove("managedFields");
         }
-        self.objects.insert(key(&object), Arc::new(object));
+        self.objects.insert(object.key(), Arc::new(object));
     }
-}
 
-fn key(object: &Value) -> (String, String) {
-    (object.namespace().to_owned(), object.name().to_owned())
+    /// Whether a cell of this table has a duration that ends in seconds, such as `5m3s` or `2 (9s ago)`.
+    fn shows_seconds(&self) -> bool {
+        let cells = self
+            .iter()
+            .flat_map(|row| row.items("cells"))
+            .filter_map(Value::as_str);
+        let mut words = cells.flat_map(|cell| cell.split(' '));
+        words.any(|word| {
+            word.strip_suffix('s')
+                .is_some_and(|rest| rest.ends_with(|c: char| c.is_ascii_digit()))
+        })
+    }
 }
 
 fn take(document: &mut Value, field: &str) -> Value {
@@ -83,7 +133,7 @@ pub struct Source {
     pub api: Api,
     pub path: String,
     pub fields: String,
-    pub accept: &'static str,
+    pub representation: Representation,
 }
 
 impl Source {
@@ -91,13 +141,14 @@ impl Source {
     pub(super) async fn run(&self, feed: &Feed<Collection>) {
         loop {
             let mut pause = RETRY_INTERVAL;
+            let started = Instant::now();
             match self.list().await {
-                Ok((collection, mut version)) => {
+                Ok((collection, version)) => {
+                    let list_time = started.elapsed();
                     feed.update(|data| *data = collection);
-                    let limit = Duration::from_secs(WATCH_SECONDS + 10);
-                    while let Ok(Some(())) = tokio::time::timeout(limit, self.watch(feed, &mut version)).await
-                    {
-                        tokio::time::sleep(Duration::from_secs(1)).await;
+                    tokio::select! {
+                        () = self.follow(feed, version) => {}
+                        () = outdated(feed, list_time), if self.representation == Representation::Table => continue,
                     }
                 }
                 Err(failure) => {
@@ -111,6 +162,18 @@ impl Source {
         }
     }
 
+    /// Applies changes until the collection must be listed again.
+    async fn follow(&self, feed: &Feed<Collection>, mut version: String) {
+        let limit = Duration::from_secs(WATCH_SECONDS + 10);
+        while let Ok(Some(())) = tokio::time::timeout(limit, self.watch(feed, &mut version)).await {
+            // The server ends a watch when the columns change.
+            if self.representation == Representation::Table {
+                return;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
     async fn list(&self) -> Result<(Collection, String), Failure> {
         let mut collection = Collection::default();
         let mut next = String::new();
@@ -120,7 +183,10 @@ impl Source {
                 ("limit", PAGE_SIZE),
                 ("continue", &next),
             ];
-            let mut page = self.api.get_as(&url(&self.path, query), self.accept).await?;
+            let mut page = self
+                .api
+                .get_as(&url(&self.path, query), self.representation.for_list())
+                .await?;
             if collection.columns.is_empty() {
                 collection.columns = page.items("columnDefinitions").to_vec();
             }
@@ -145,11 +211,20 @@ impl Source {
         ];
         let path = url(&self.path, query);
         // Any failure ends the watch. The caller then lists again, and reports it if that fails too.
-        let mut lines = self.api.stream(&path, self.accept).await.ok()?.lines();
+        let mut lines = self
+            .api
+            .stream(&path, self.representation.for_watch())
+            .await
+            .ok()?
+            .lines();
         while let Some(line) = lines.next().await {
             let mut event: Value = serde_json::from_str(&line.ok()?).ok()?;
             let mut object = take(&mut event, "object");
             let objects = if is_table(&object) {
+                let columns = object.items("columnDefinitions");
+                if !columns.is_empty() && columns != feed.peek().columns {
+                    return None;
+                }
                 take_objects(&mut object)
             } else {
                 vec![object]
@@ -159,7 +234,7 @@ impl Source {
                 match event.text("type") {
                     "ADDED" | "MODIFIED" => feed.update(|data| data.insert(object)),
                     "DELETED" => feed.update(|data| {
-                        data.objects.remove(&key(&object));
+                        data.objects.remove(&object.key());
                     }),
                     "BOOKMARK" => {}
                     _ => return None,
@@ -167,5 +242,17 @@ impl Source {
             }
         }
         (!version.is_empty()).then_some(())
+    }
+}
+
+/// Waits until a table is due to be listed again. The server prints ages and durations into the cells, and
+/// sends no event when they advance.
+async fn outdated(feed: &Feed<Collection>, list_time: Duration) {
+    let listed = Instant::now();
+    loop {
+        tokio::time::sleep(TABLE_INTERVAL.max(list_time * TABLE_PAUSE_FACTOR)).await;
+        if listed.elapsed() >= SLOW_TABLE_INTERVAL || feed.peek().shows_seconds() {
+            return;
+        }
     }
 }

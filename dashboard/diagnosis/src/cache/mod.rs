@@ -13,13 +13,13 @@ use serde_json::Value;
 use tokio::{sync::watch, time::Instant};
 
 pub use self::{
-    collection::Collection,
+    collection::{Collection, Representation},
     kinds::{Kind, Kinds},
     survey::{Survey, SurveyPlan},
 };
 use crate::{
     Subject,
-    api::{Api, Failure, JSON, NODES},
+    api::{Api, Failure, NODES},
 };
 
 const LINGER: Duration = Duration::from_secs(20);
@@ -69,6 +69,11 @@ impl<T: Clone + Default> Feed<T> {
         }
     }
 
+    /// Returns the value without keeping the feed alive.
+    fn peek(&self) -> Arc<T> {
+        self.state.lock().data.clone()
+    }
+
     /// Changes the value, clears the failure and wakes the readers.
     pub fn update(&self, change: impl FnOnce(&mut T)) {
         let mut state = self.state.lock();
@@ -85,6 +90,15 @@ impl<T: Clone + Default> Feed<T> {
             *state = Snapshot::default();
         }
         state.failure = Some(failure);
+        self.changes.send_replace(());
+    }
+
+    /// Records a failure and drops the value, for figures that are true only while they are current.
+    pub fn lose(&self, failure: Failure) {
+        *self.state.lock() = Snapshot {
+            failure: Some(failure),
+            ..Snapshot::default()
+        };
         self.changes.send_replace(());
     }
 
@@ -131,16 +145,25 @@ impl Cache {
     }
 
     /// Reads a watched collection.
-    pub fn collection(&self, path: &str, fields: &str, accept: &'static str) -> Snapshot<Collection> {
-        self.read(&self.collections, format!("{path} {fields} {accept}"), |feed| {
-            let source = collection::Source {
-                api: self.api.clone(),
-                path: path.to_owned(),
-                fields: fields.to_owned(),
-                accept,
-            };
-            async move { source.run(&feed).await }
-        })
+    pub fn collection(
+        &self,
+        path: &str,
+        fields: &str,
+        representation: Representation,
+    ) -> Snapshot<Collection> {
+        self.read(
+            &self.collections,
+            format!("{path} {fields} {representation:?}"),
+            |feed| {
+                let source = collection::Source {
+                    api: self.api.clone(),
+                    path: path.to_owned(),
+                    fields: fields.to_owned(),
+                    representation,
+                };
+                async move { source.run(&feed).await }
+            },
+        )
     }
 
     /// Reads a polled JSON document.
@@ -187,7 +210,7 @@ impl Cache {
 
     /// Reads the watched Nodes.
     pub fn nodes(&self) -> Snapshot<Collection> {
-        self.collection(&NODES.collection(""), "", JSON)
+        self.collection(&NODES.collection(""), "", Representation::Objects)
     }
 
     /// Reads a feed that calls `fetch` with `source` at each interval. A different `version` starts a new

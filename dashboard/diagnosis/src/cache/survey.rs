@@ -5,13 +5,12 @@ use std::sync::Arc;
 use futures::{StreamExt as _, stream};
 use serde_json::Value;
 
-use super::{Kind, Kinds};
+use super::{Kind, Kinds, Representation};
 use crate::{
-    api::{Api, Failure, JSON, url},
+    api::{Api, Failure, url},
     object::Object as _,
 };
 
-const METADATA: &str = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
 const CONCURRENT_LISTS: usize = 4;
 const PAGE_SIZE: usize = 250;
 
@@ -96,10 +95,10 @@ impl<T: Send + 'static> SurveyPlan<T> {
 
     /// Returns a kind's entries, and whether more pages remain.
     async fn list(&self, api: &Api, kind: Arc<Kind>, namespace: &str) -> Result<(Vec<T>, bool), Failure> {
-        let accept = if (self.needs_content)(&kind) {
-            JSON
+        let representation = if (self.needs_content)(&kind) {
+            Representation::Objects
         } else {
-            METADATA
+            Representation::Metadata
         };
         let mut entries = Vec::new();
         let mut next = String::new();
@@ -109,7 +108,7 @@ impl<T: Send + 'static> SurveyPlan<T> {
                 &kind.resource.collection(namespace),
                 [("limit", &*limit), ("continue", &next)],
             );
-            let page = api.get_as(&path, accept).await?;
+            let page = api.get_as(&path, representation.for_list()).await?;
             for object in page.items("items") {
                 entries.extend((self.keep)(&kind, object));
             }

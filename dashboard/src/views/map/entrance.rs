@@ -44,7 +44,7 @@ impl<'a> Entrance<'a> {
                 address: rule.address(),
                 href: cx.href(&INGRESSES, ingress),
                 uid: ingress.uid(),
-                caption: html! { "Ingress " (ingress.name()) @if rule.has_tls(ingress) { " · TLS" } },
+                caption: html! { "Ingress " (ingress.name()) @if rule.path_type == "Exact" { " · Exact" } @if rule.has_tls(ingress) { " · TLS" } },
                 keywords: ingress.name().to_owned(),
                 fault: None,
                 flow,

@@ -4,7 +4,7 @@
 mod entrance;
 mod gateways;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use maud::{Html, html};
 use serde_json::Value;
@@ -119,12 +119,10 @@ pub fn page(cx: &Context) -> Html {
             .routes
             .iter()
             .flat_map(|route| [route.keywords.as_str(), &route.address]);
-        cx.matches(
-            &routes
-                .chain(lane.nodes.keys().copied())
-                .chain([key.as_str()])
-                .collect::<Vec<_>>(),
-        )
+        let texts = routes.chain(lane.nodes.keys().copied()).chain([key.as_str()]);
+        cx.finds(lane.service.unwrap_or(&Value::Null), || {
+            texts.map(str::to_owned).collect()
+        })
     });
     let (shown, pager) = table::paginate(cx, &lanes, LANES_PER_PAGE);
     let map = Map {
@@ -167,10 +165,10 @@ impl Map<'_> {
     fn lane(&self, key: &str, lane: &Lane) -> Html {
         let (namespace, name) = key.split_once('/').unwrap_or_default();
         let routes: Vec<_> = lane.routes.iter().map(|route| self.route(route)).collect();
-        let requests: f64 = lane
-            .routes
-            .iter()
-            .filter_map(|route| self.flows.get(&route.flow))
+        // Rules that differ only in spelling share one counter.
+        let requests: f64 = HashSet::<_>::from_iter(lane.routes.iter().map(|route| &route.flow))
+            .into_iter()
+            .filter_map(|flow| self.flows.get(flow))
             .map(|measure| measure.count)
             .sum();
         let nodes: Vec<_> = lane
