@@ -131,6 +131,7 @@ check_differential() {
     with_ci_build tests/compare/differential api --seed 2712
     with_ci_build tests/compare/differential emulated --seed 2712
     with_ci_build tests/compare/differential controllers
+    with_ci_build tests/compare/differential dashboard
     with_ci_build tests/compare/differential envtest
 }
 check_runc_suite() { tests/oci/runc-suite; }

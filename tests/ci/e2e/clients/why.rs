@@ -53,6 +53,9 @@ fn the_command_and_the_dashboard_explain_broken_applications(user: User) -> Resu
 
 fn deploy(host: &Host, ns: &Namespace) -> Result<()> {
     gateway::prepare(ns, host, host)?;
+    // Its default backend serves only these hosts, and curl takes the second for the loopback address.
+    let spec = json!({"defaultBackend": {"service": {"name": "web", "port": {"number": 80}}}, "rules": [{"host": "*.a.localhost"}, {"host": "a.localhost"}]});
+    ns.apply(&[json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "fallback"}, "spec": spec})])?;
     let image = host.image("v1")?;
     let server = |name, script| {
         let mut deployment = web_deployment(name, &image, 1);
@@ -238,10 +241,15 @@ fn views(host: &Host, browser: &Browser, show: impl Fn(&str, &[&str]) -> Result<
     show("/r/-/v1/pods/NS/lacking", &[NO_SECRET])?;
     browser.wait_text("#problems code", "kubectl create secret generic absent")?;
     show("/r/apps/v1/deployments/NS/crash", &["`up`"])?;
+    show(
+        "/r/networking.k8s.io/v1/ingresses/NS/fallback",
+        &["http://a.localhost:"],
+    )?;
     for path in [
         "/r/-/v1/services/NS/port",
         "/r/-/v1/services/NS/balancer",
         "/r/networking.k8s.io/v1/ingresses?q=shop",
+        "/r/networking.k8s.io/v1/ingresses?q=fallback",
         "/r/gateway.networking.k8s.io/v1/httproutes/NS/route",
     ] {
         show(path, &["http://"])?;
@@ -291,7 +299,16 @@ fn releases(
     show("/search?ns=NS&q=login", &["Secret"])?;
     show(&format!("/search?ns=NS&q={PASSWORD}"), &["No objects"])?;
     show("/helm", &["vault-1.2.3", "deployed"])?;
-    show("/helm/NS/db", &["vault-1.2.3", "superseded", "login"])?;
+    show(
+        "/helm/NS/db",
+        &[
+            "vault-1.2.3",
+            "superseded",
+            "login",
+            "Install complete",
+            "Upgrade complete",
+        ],
+    )?;
     let html = browser.evaluate("document.body.innerHTML")?.to_string();
     ensure!(!html.contains(PASSWORD), "{html}");
     for (part, text) in [("Values", "password:"), ("Notes", "Log in with")] {

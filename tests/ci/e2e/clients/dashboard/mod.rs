@@ -1,5 +1,6 @@
 //! `skiff dashboard` in Chromium.
 
+mod comparison;
 mod editor;
 mod operations;
 mod terminal;
@@ -13,11 +14,11 @@ use skiff_tests::{
     Background, Browser, Cluster, Lan, Namespace, User, eventually, need, run, shell_pod, web_deployment,
 };
 
-use crate::{has, ingress::gateway};
+use crate::{has, ingress::gateway, same};
 
 skiff_tests::cases! {
     ordinary: the_dashboard_is_guarded_live_and_keeps_markup_as_text, the_map_shows_gateways_and_the_traffic_of_routes,
-        the_dashboard_runs_shells_edits_and_drains_within_rbac;
+        the_dashboard_runs_shells_edits_and_drains_within_rbac, the_dashboard_says_and_does_what_kubectl_does;
 }
 
 const MARKUP: &str = "<img id=injected src=x>";
@@ -69,11 +70,15 @@ impl Dashboard {
         fs::write(&file, config.to_string())?;
         cluster.user().own(&file)?;
 
-        Self::start(
-            cluster
-                .skiff_command("dashboard --no-browser")?
-                .env("KUBECONFIG", &file),
-        )
+        Self::start(&mut Self::viewers_command(namespace)?)
+    }
+
+    /// Returns the command for another dashboard of the user of [`Self::of_viewer`].
+    fn viewers_command(namespace: &Namespace) -> Result<Command> {
+        let cluster = namespace.cluster();
+        let mut command = cluster.skiff_command("dashboard --no-browser")?;
+        command.env("KUBECONFIG", cluster.home().join("viewer.json"));
+        Ok(command)
     }
 
     /// Returns the head and body of a response.
@@ -137,8 +142,18 @@ fn the_dashboard_runs_shells_edits_and_drains_within_rbac(user: User) -> Result<
     ] {
         step(&dashboard, &browser, &namespace)?;
     }
-    operations::refusals(&browser, &namespace)?;
+    operations::permissions(&browser, &namespace)?;
     operations::drain(&dashboard, &browser, &namespace)
+}
+
+fn the_dashboard_says_and_does_what_kubectl_does(user: User) -> Result<()> {
+    comparison::run(user)
+}
+
+/// Checks that the current page offers exactly these actions.
+fn offers(browser: &Browser, verbs: &[&str]) -> Result<()> {
+    let script = "[...document.querySelectorAll('#app:not([aria-busy]) [data-verb]')].map(button => button.dataset.verb)";
+    eventually("the actions", || same(browser.evaluate(script)?, json!(verbs)))
 }
 
 /// Chooses an option of a `select` by its text.
@@ -243,6 +258,9 @@ fn guards(dashboard: &Dashboard, browser: &Browser, launch_url: &str) -> Result<
         browser.open(launch_url)?;
     }
     browser.wait_text("main", "Leader")?;
+    // The link of an earlier run does not replace the token that works.
+    browser.open(&format!("{}/events#token=old", dashboard.origin))?;
+    browser.wait_text("h1", "Events")?;
 
     ensure!(
         browser.evaluate("location.hash + document.cookie")? == "",
@@ -270,6 +288,12 @@ fn markup_and_live_updates(dashboard: &Dashboard, browser: &Browser, namespace: 
         browser.click(&format!(".tabs a[href$={tab}]"))?;
         shows_markup_as_text(view)?;
     }
+    browser.type_into("#search", "absent")?;
+    browser.wait_text("#log-scope", "the last 1000 lines")?;
+    for tab in ["yaml", "logs"] {
+        browser.click(&format!(".tabs a[href$={tab}]"))?;
+    }
+    browser.wait_text(".log", MARKUP)?;
     // The container ends at once, and may take the exec with it.
     let _ = namespace.kubectl("exec noisy -- touch /tmp/go");
     browser.wait_text(".log", "later")?;
@@ -308,7 +332,11 @@ fn secrets(dashboard: &Dashboard, browser: &Browser, namespace: &Namespace) -> R
     browser.click("[data-verb=delete]")?;
     browser.click("#proceed")?;
     namespace.wait_gone::<Secret>("db")?;
-    browser.wait_text("main", "Not found")
+    browser.wait_text("main", "Not found")?;
+
+    namespace.apply(&[json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "logo"}, "binaryData": {"icon": "AAEC"}})])?;
+    dashboard.open(browser, &format!("/r/-/v1/configmaps/{}/logo", namespace.name()))?;
+    browser.wait_text(".facts", "icon\nBinary, 3 bytes")
 }
 
 fn actions(dashboard: &Dashboard, browser: &Browser, namespace: &Namespace) -> Result<()> {
@@ -352,9 +380,8 @@ fn one_namespace_only(browser: &Browser, namespace: &Namespace) -> Result<()> {
     browser.wait_text("#problems", "noisy")?;
     browser.wait_text("#problems", "nodes (forbidden)")?;
     browser.click("#problems a[href*=noisy]")?;
-    browser.click("[data-verb=delete]")?;
-    browser.click("#proceed")?;
-    browser.wait_text("#refusal", "forbidden")?;
+    browser.wait_text(".tabs", "Logs")?;
+    offers(browser, &[])?;
     dashboard.open(browser, "/r/-/v1/secrets")?;
     browser.wait_text("main", "Forbidden")
 }

@@ -1,10 +1,10 @@
-//! The actions on CronJobs and nodes, and every action's refusal by RBAC.
+//! The actions on CronJobs and nodes, and the actions that a role allows.
 
 use anyhow::{Result, ensure};
 use serde_json::json;
-use skiff_tests::{Browser, Namespace, shell_pod, web_deployment};
+use skiff_tests::{Browser, Namespace, eventually, shell_pod, web_deployment};
 
-use super::{Dashboard, editor::review};
+use super::{Dashboard, offers};
 use crate::has;
 
 fn confirm(browser: &Browser, verb: &str) -> Result<()> {
@@ -34,7 +34,7 @@ pub fn cron_jobs(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Re
     browser.wait_text("main .actions", "Suspend")
 }
 
-pub fn refusals(browser: &Browser, ns: &Namespace) -> Result<()> {
+pub fn permissions(browser: &Browser, ns: &Namespace) -> Result<()> {
     let dashboard = Dashboard::of_viewer(ns)?;
     let name = ns.name();
     ns.kubectl("create clusterrole lister --verb=get,list,watch --resource=nodes,pods")
@@ -44,33 +44,42 @@ pub fn refusals(browser: &Browser, ns: &Namespace) -> Result<()> {
             .as_str(),
     )
     .succeeds()?;
-    dashboard.open(browser, &format!("/r/apps/v1/deployments/{name}/web?tab=logs"))?;
-    browser.wait_text(".log", "hello")?;
-    browser.click("[data-verb=terminal]")?;
-    browser.wait_text("#terminal-state", "pods/exec")?;
-    browser.click("#terminal-close")?;
-    browser.click("[data-verb=edit]")?;
-    review(browser, "replicas: 1", "replicas: 3", "cannot patch")?;
+    let deployment = format!("/r/apps/v1/deployments/{name}/web");
     let cron_job = format!("/r/batch/v1/cronjobs/{name}/report");
-    let node = node_page(ns)?;
-    for (page, verb) in [(&cron_job, "run"), (&cron_job, "suspend"), (&node, "cordon")] {
-        dashboard.open(browser, page)?;
-        confirm(browser, verb)?;
-        browser.wait_text("#refusal", "forbidden")?;
-        browser.click("#cancel")?;
+    for (page, title) in [
+        (&deployment, "web"),
+        (&cron_job, "report"),
+        (&node_page(ns)?, "Ready"),
+    ] {
+        dashboard.open(browser, &format!("{page}?ns={name}"))?;
+        browser.wait_text("h1", title)?;
+        offers(browser, &[])?;
     }
-    for control in ["[data-verb=drain]", "#drain input", "#drain-start"] {
-        browser.click(control)?;
+    for command in [
+        "create role operator --verb=patch --resource=deployments/scale --resource-name=web",
+        "create role runner --verb=create --resource=jobs",
+        &format!("create rolebinding operator --role=operator --serviceaccount={name}:viewer"),
+        &format!("create rolebinding runner --role=runner --serviceaccount={name}:viewer"),
+    ] {
+        ns.kubectl(command).succeeds()?;
     }
-    browser.wait_text("#drain-error", "cannot patch")?;
-    browser.click("#drain-close")?;
-    browser.click("#create")?;
-    review(
-        browser,
-        "",
-        "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}}",
-        "cannot create",
-    )
+    // A new dashboard has no answers from before.
+    let dashboard = Dashboard::start(&mut Dashboard::viewers_command(ns)?)?;
+    dashboard.open(browser, &format!("{deployment}?ns={name}"))?;
+    offers(browser, &["create", "scale"])?;
+    dashboard.open(browser, &format!("{cron_job}?ns={name}"))?;
+    offers(browser, &["create", "run"])?;
+    // The server still decides.
+    browser.click("[data-verb=run]")?;
+    ns.kubectl("delete rolebinding runner").succeeds()?;
+    eventually("the right is gone", || {
+        ns.kubectl(format!(
+            "auth can-i create jobs --as=system:serviceaccount:{name}:viewer"
+        ))
+        .fails(1)
+    })?;
+    browser.click("#proceed")?;
+    browser.wait_text("#refusal", "forbidden")
 }
 
 pub fn drain(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Result<()> {
@@ -82,8 +91,16 @@ pub fn drain(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Result
         {"name": "a", "emptyDir": {}},
         {"name": "b", "persistentVolumeClaim": {"claimName": "data"}},
         {"name": "c", "ephemeral": {"volumeClaimTemplate": {"spec": claim}}},
+        {"name": "d", "persistentVolumeClaim": {"claimName": "doomed"}},
+        {"name": "e", "persistentVolumeClaim": {"claimName": "mobile"}},
     ]);
+    let mut of_class = claim.clone();
+    of_class["storageClassName"] = "following".into();
     ns.apply(&[
+        json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "following"}, "provisioner": "skiff.dev/local",
+            "volumeBindingMode": "WaitForFirstConsumer", "parameters": {"skiff.dev/follow-pod": "true"}}),
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "mobile"}, "spec": of_class}),
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "doomed"}, "spec": claim}),
         json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "daemon"},
             "spec": {"selector": spec["selector"], "template": spec["template"]}}),
         json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"}, "spec": claim}),
@@ -105,11 +122,25 @@ pub fn drain(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Result
     browser.wait_text("#drain-error", "scratch needs your consent")?;
     browser.click("#drain-close")?;
 
+    dashboard.open(
+        browser,
+        &format!("/r/-/v1/persistentvolumeclaims/{}/doomed", ns.name()),
+    )?;
+    confirm(browser, "delete")?;
+    browser.wait_text("#toast", "doomed is terminating, waiting for pod scratch")?;
+    dashboard.open(browser, &node_page(ns)?)?;
     browser.click("[data-verb=drain]")?;
-    browser.wait_text("#drain", "claim data is local")?;
+    for fate in [
+        "data is local",
+        "mobile moves with the pod",
+        "doomed is deleted",
+        "scratch-c is deleted",
+    ] {
+        browser.wait_text("#drain", &format!("claim {fate}"))?;
+    }
     for control in [
         "[value^=EmptyDir]",
-        "[value^=Ephemeral]",
+        "[value^=Volume]",
         "[value^=Unmanaged]",
         "#drain-start",
     ] {

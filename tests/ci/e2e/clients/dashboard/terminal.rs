@@ -5,7 +5,7 @@ use serde_json::json;
 use skiff_tests::{Browser, Namespace, eventually, shell_pod, web_deployment};
 
 use super::{Dashboard, MARKUP, choose};
-use crate::has;
+use crate::{has, same};
 
 // These are WebDriver's key codes.
 const UP: &str = "\u{e013}";
@@ -117,7 +117,21 @@ pub fn logs(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Result<
         &format!("/r/apps/v1/deployments/{}/web?tab=logs", ns.name()),
     )?;
     browser.wait_text(RED, "hello")?;
-    ns.kubectl("scale deployment web --replicas=2").succeeds()?;
+    // The list of an open terminal follows the pods.
+    browser.click("[data-verb=terminal]")?;
+    for replicas in [3, 2] {
+        ns.kubectl(format!("scale deployment web --replicas={replicas}"))
+            .succeeds()?;
+        eventually("the terminal's list", || {
+            let count = "document.querySelectorAll('#terminal-container option:enabled').length";
+            same(browser.evaluate(count)?, json!(replicas))
+        })?;
+    }
+    browser.click("#terminal-close")?;
+    dashboard.open(
+        browser,
+        &format!("/r/apps/v1/deployments/{}/web?tab=logs&ns={0}", ns.name()),
+    )?;
     browser.wait_text("#log-state", "Following 2 logs")?;
     choose(browser, "[data-param=timestamps]", "Timestamps")?;
     let pods = ns.pods("app=web")?;
