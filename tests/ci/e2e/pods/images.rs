@@ -4,8 +4,9 @@ use std::{fs, os::unix::fs::PermissionsExt, process::Command};
 
 use anyhow::{Context as _, Result};
 use k8s_openapi::api::core::v1::Pod;
+use rustix::process::Signal;
 use serde_json::json;
-use skiff_tests::{Cluster, Registry, User, container_status, eventually, need, run, shell_pod};
+use skiff_tests::{Cluster, Registry, Role, User, container_status, eventually, need, run, shell_pod};
 
 use crate::{has, same};
 
@@ -18,7 +19,9 @@ skiff_tests::cases! {
         a_personal_login_serves_the_command_and_pods_only_if_lent,
         the_policy_always_prefers_the_registry_and_leaves_the_import_its_tag,
         an_image_with_odd_layers_and_volumes_runs;
-    ordinary: an_image_of_an_earlier_release_is_verified_before_a_new_pod_runs_it;
+    ordinary:
+        an_image_of_an_earlier_release_is_verified_before_a_new_pod_runs_it,
+        a_restart_without_a_server_is_reported_once_its_image_is_not_the_clusters;
 }
 
 fn waits_for(reason: &'static str) -> impl Fn(&Pod) -> bool {
@@ -294,6 +297,48 @@ fn an_image_of_an_earlier_release_is_verified_before_a_new_pod_runs_it(user: Use
     cluster.skiff(["image", "login", "--lend", &host]).succeeds()?;
     start("lent", "IfNotPresent")?;
     same(ns.wait_succeeded("lent")?.as_str(), "let in\n")
+}
+
+fn a_restart_without_a_server_is_reported_once_its_image_is_not_the_clusters(user: User) -> Result<()> {
+    let cluster = Cluster::start(user)?;
+    let ns = cluster.namespace()?;
+    let dir = tempfile::tempdir_in(cluster.home())?;
+    let base = concat!(env!("CARGO_MANIFEST_DIR"), "/../lib/hello-image.sh");
+    let script = r#"bash "$0" . - && chmod -R a+rX ."#;
+    run(Command::new("bash").args(["-c", script, base]).current_dir(&dir))?.succeeds()?;
+    let (image, layout) = ("registry.test/web:v1", dir.path().join("layout"));
+    cluster
+        .skiff(format!("image import --name {image} {}", layout.display()))
+        .succeeds()?;
+    let mut pod = shell_pod("web", image, "exec sleep 3600");
+    pod["spec"]["restartPolicy"] = json!("Always");
+    ns.apply(&[pod])?;
+    ns.wait_ready("web")?;
+    let container = || {
+        let mut processes = cluster.processes_with(Role::Container).into_iter();
+        processes
+            .find(|process| process.command.starts_with("sleep") && process.is_alive())
+            .context("the container")
+    };
+    let first = eventually("the first container", container)?;
+    // `skiff image remove` would refuse, because the container runs on its own machine.
+    cluster
+        .kubectl("delete --raw /skiff/v1/registry/registry.test/web/manifests/v1")
+        .succeeds()?;
+
+    let server = cluster.processes_with(Role::Server).pop().context("the server")?;
+    server.stop()?;
+    first.kill();
+    let restart = eventually("the restart", || {
+        anyhow::ensure!(container()? != first, "the first container still runs");
+        Ok(())
+    });
+    server.signal(Signal::CONT);
+    restart?;
+    eventually("the warning", || {
+        let events = ns.kubectl("get events --field-selector reason=ImageNotResolved");
+        has(&events.succeeds()?, &["pod/web", "is no longer the cluster's"])
+    })
 }
 
 fn the_policy_always_prefers_the_registry_and_leaves_the_import_its_tag(cluster: &Cluster) -> Result<()> {
