@@ -13,7 +13,6 @@ pub mod kubelet;
 pub mod messages;
 pub mod names;
 pub mod placement;
-pub mod pod_resources;
 pub mod ports;
 pub mod privileges;
 pub mod selector;

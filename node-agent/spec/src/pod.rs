@@ -38,12 +38,7 @@ pub fn init_and_main(pod: &Pod) -> impl Iterator<Item = &Container> {
 /// Returns the ports of a pod's main containers and then of its sidecars. Those of other init containers do
 /// not count.
 pub fn ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
-    let containers = pod.spec.iter().flat_map(|spec| {
-        let init = spec.init_containers.iter().flatten();
-        let init = init.map(|container| (container, container.restart_policy.as_deref()));
-        skiff_protocol::ports::lasting_containers(&spec.containers, init)
-    });
-    containers.flat_map(|container| container.ports.iter().flatten())
+    skiff_objects::PodFacts::pod_ports(pod)
 }
 
 /// Returns one container of a pod with its role, and copies no other.

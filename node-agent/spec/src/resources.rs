@@ -6,8 +6,8 @@ use k8s_openapi::{
     api::core::v1::{Container, Pod, PodSpec, ResourceRequirements},
     apimachinery::pkg::api::resource::Quantity,
 };
-use skiff_protocol::pod_resources;
-pub use skiff_protocol::pod_resources::Bound;
+use skiff_objects::pod_resources;
+pub use skiff_objects::pod_resources::Bound;
 
 use crate::{huge_pages::Pool, quantity};
 
@@ -142,11 +142,7 @@ pub fn total_requests(pod: &Pod) -> BTreeMap<String, Quantity> {
             .filter_map(|(name, amount)| Some((name.clone(), quantity::parse(amount)?)))
             .collect()
     };
-    let init_containers = spec.init_containers.iter().flatten();
-    let mut total = pod_resources::total(
-        spec.containers.iter().map(|one| requests(&one.resources)),
-        init_containers.map(|one| (requests(&one.resources), one.restart_policy.as_deref())),
-    );
+    let mut total = pod_resources::total(spec, |container| requests(&container.resources));
     total.extend(requests(&spec.resources));
     total
         .into_iter()
@@ -179,11 +175,7 @@ fn workload(spec: &PodSpec, bound: Bound, name: &str) -> Option<i64> {
         None if bound == Bound::Request => Some(0),
         amount => amount,
     };
-    let init_containers = spec.init_containers.iter().flatten();
-    pod_resources::total(
-        spec.containers.iter().map(of_container),
-        init_containers.map(|container| (of_container(container), container.restart_policy.as_deref())),
-    )
+    pod_resources::total(spec, of_container)
 }
 
 fn positive(quantity: &Quantity, name: &str) -> Option<i64> {

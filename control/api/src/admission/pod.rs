@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use skiff_formats::json::list;
-use skiff_protocol::ports::lasting_containers;
+use skiff_objects::PodFacts as _;
 
 use super::attributes::Attributes;
 use crate::{
@@ -32,10 +32,8 @@ pub(super) fn check_host_ports(attributes: &Attributes<'_>, pod: &Value) -> Resu
     if !attributes.resource.is("", "pods") || attributes.old.is_some() || pod["spec"]["hostNetwork"] == true {
         return Ok(());
     }
-    let init = list(pod, "spec.initContainers").iter();
-    let init = init.map(|container| (container, container["restartPolicy"].as_str()));
-    let mut numbers = lasting_containers(list(pod, "spec.containers"), init)
-        .flat_map(|container| list(container, "ports"))
+    let mut numbers = pod
+        .pod_ports()
         .filter_map(|port| u16::try_from(port["hostPort"].as_u64()?).ok());
     let range = attributes.storage.profile().node_ports;
     let Some(number) = numbers.find(|number| range.contains(*number)) else {

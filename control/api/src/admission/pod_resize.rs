@@ -1,7 +1,7 @@
 //! `PodResizeValidator`: refuses a resize that the pod's node could never grant.
 
 use serde_json::Value;
-use skiff_protocol::pod_resources::Amount as _;
+use skiff_objects::pod_resources::Amount as _;
 use skiff_resources::{
     Part,
     kinds::pod::resources::{Amounts, amounts, pod_requests, with_pod_level},

@@ -49,9 +49,7 @@ pub fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
 
 /// Returns the containers that run for the life of a pod: its regular ones, and then its sidecars.
 pub fn with_sidecars(spec: &PodSpec) -> impl Iterator<Item = &Container> {
-    let init = spec.init_containers.iter().flatten();
-    let init = init.map(|c| (c, c.restart_policy.as_deref()));
-    skiff_protocol::ports::lasting_containers(&spec.containers, init)
+    skiff_objects::containers::long_running(spec)
 }
 
 /// Returns the ports of the containers in [`with_sidecars`].

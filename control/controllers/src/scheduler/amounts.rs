@@ -6,7 +6,7 @@ use k8s_openapi::{
     api::core::v1::{Container, ContainerStatus, Pod, ResourceRequirements},
     apimachinery::pkg::api::resource::Quantity,
 };
-use skiff_protocol::pod_resources;
+use skiff_objects::pod_resources;
 
 use crate::machinery::pods;
 
@@ -133,11 +133,7 @@ pub fn requests(pod: &Pod) -> Amounts {
         }
         amounts
     };
-    let init_containers = spec.init_containers.iter().flatten();
-    let mut running = pod_resources::total(
-        spec.containers.iter().map(of_container),
-        init_containers.map(|container| (of_container(container), container.restart_policy.as_deref())),
-    );
+    let mut running = pod_resources::total(spec, of_container);
     if let Some(list) = spec.resources.as_ref().and_then(|r| r.requests.as_ref()) {
         let mut whole = Amounts::of(status.and_then(|s| s.allocated_resources.as_ref()));
         whole.max(&requested(status.and_then(|s| s.resources.as_ref())));

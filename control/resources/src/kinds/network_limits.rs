@@ -4,7 +4,8 @@
 use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
-use skiff_protocol::ports::{MAX_HOST_IPS, lasting_containers};
+use skiff_objects::PodFacts as _;
+use skiff_protocol::ports::MAX_HOST_IPS;
 
 use crate::{
     validate::{Errors, Path},
@@ -43,11 +44,8 @@ pub(super) fn policy(errors: &mut Errors, new: &Value, old: Option<&Value>) {
 
 /// Checks the addresses of a new pod's host ports, which no update can change.
 pub(super) fn host_ports(errors: &mut Errors, pod: &Value) {
-    let init = list(pod, "spec.initContainers").iter();
-    let init = init.map(|container| (container, container["restartPolicy"].as_str()));
-    let containers = lasting_containers(list(pod, "spec.containers"), init);
     let mut addresses: HashMap<_, HashSet<_>> = HashMap::new();
-    for port in containers.flat_map(|container| list(container, "ports")) {
+    for port in pod.pod_ports() {
         let Some(number @ 1..) = int(port, "hostPort") else {
             continue;
         };

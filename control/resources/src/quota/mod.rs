@@ -10,7 +10,7 @@ mod tests;
 use std::borrow::Borrow;
 
 use serde_json::Value;
-use skiff_protocol::pod_resources::Amount as _;
+use skiff_objects::pod_resources::Amount as _;
 
 pub use crate::kinds::pod::resources::Amounts;
 pub use pods::released_at;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use serde_json::{Value, json};
-use skiff_protocol::pod_resources::Amount as _;
+use skiff_objects::pod_resources::Amount as _;
 
 use crate::{
     age,

@@ -1,7 +1,7 @@
 //! The quality-of-service class of a pod.
 
 use serde_json::Value;
-use skiff_protocol::pod_resources::{self, Bound};
+use skiff_objects::pod_resources::{self, Bound};
 
 use crate::{earlier_releases::whole_bytes, quantity::Quantity, value::list};
 

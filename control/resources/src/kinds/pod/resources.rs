@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use skiff_protocol::pod_resources;
+use skiff_objects::pod_resources;
 
 use crate::{
     quantity::Quantity,
-    value::{entries, get, list},
+    value::{entries, get},
 };
 
 /// Amounts by resource name.
@@ -42,12 +42,7 @@ pub fn with_pod_level(mut sums: Amounts, spec: &Value, path: &str) -> Amounts {
 }
 
 fn total(spec: &Value, field: &str) -> Amounts {
-    let of = |container: &Value| amounts(container["resources"].get(field));
-    let init_containers = list(spec, "initContainers").iter();
-    pod_resources::total(
-        list(spec, "containers").iter().map(of),
-        init_containers.map(|container| (of(container), container["restartPolicy"].as_str())),
-    )
+    pod_resources::total(spec, |container| amounts(container["resources"].get(field)))
 }
 
 /// Parses a resource list, and skips entries that are not quantities.

@@ -6,6 +6,8 @@
 
 use std::{collections::BTreeMap, ops::Add};
 
+use crate::{ContainerFacts as _, containers::Spec};
+
 /// The requests or the limits of a container, of one resource or of several.
 pub trait Amount {
     /// The amount of a pod without containers.
@@ -24,21 +26,20 @@ pub trait Amount {
 }
 
 /// Returns the most that a pod's containers need at one time: all containers and sidecars together, or one
-/// init container beside the sidecars before it. Each init container comes with its `restartPolicy`.
+/// init container beside the sidecars before it. `amount` reads one container.
 ///
 /// The result includes neither the overhead nor pod-level resources.
-pub fn total<'a, A: Amount>(
-    containers: impl IntoIterator<Item = A>,
-    init_containers: impl IntoIterator<Item = (A, Option<&'a str>)>,
-) -> A {
+pub fn total<S: Spec, A: Amount>(spec: &S, amount: impl Fn(&S::Container) -> A) -> A {
+    let [main, init] = spec.main_and_init();
     let mut running = A::ZERO;
-    for own in containers {
-        running.add(&own);
+    for container in main {
+        running.add(&amount(container));
     }
     let mut sidecars = A::ZERO;
     let mut starting = A::ZERO;
-    for (mut own, restart_policy) in init_containers {
-        if restart_policy == Some("Always") {
+    for container in init {
+        let mut own = amount(container);
+        if container.is_sidecar() {
             sidecars.add(&own);
             running.add(&own);
         } else {
@@ -142,16 +143,23 @@ pub fn qos_class<R: Copy, Q: PartialOrd>(
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     #[test]
     fn an_init_container_counts_beside_the_sidecars_before_it() {
-        let sidecar = (Some(5), Some("Always"));
-        let init = (Some(30), None);
-        assert_eq!(total([Some(10), Some(10)], [sidecar]), Some(25));
-        assert_eq!(total([Some(10)], [sidecar, init]), Some(35));
-        assert_eq!(total([Some(10)], [init, sidecar]), Some(30));
-        assert_eq!(total([Some(10)], [(None, None)]), None);
+        let sum = |main: Value, init: Value| {
+            let spec = json!({"containers": main, "initContainers": init});
+            total(&spec, |container| container["amount"].as_i64())
+        };
+        let main = json!({"amount": 10});
+        let sidecar = json!({"amount": 5, "restartPolicy": "Always"});
+        let init = json!({"amount": 30});
+        assert_eq!(sum(json!([main, main]), json!([sidecar])), Some(25));
+        assert_eq!(sum(json!([main]), json!([sidecar, init])), Some(35));
+        assert_eq!(sum(json!([main]), json!([init, sidecar])), Some(30));
+        assert_eq!(sum(json!([main]), json!([{}])), None);
     }
 
     #[test]
