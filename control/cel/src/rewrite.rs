@@ -202,16 +202,15 @@ impl Rewriter<'_> {
         }
         self.check_function(&expr)?;
         // The leading arguments that are not copied, or that the function charges for itself.
-        let (renamed, free) = match expr.func_name.as_str() {
-            op::EQUALS => (Some("@equal"), 2),
-            op::NOT_EQUALS => (Some("@notEqual"), 2),
-            op::IN => (Some("@contained"), 2),
+        let free = match expr.func_name.as_str() {
             op::CONDITIONAL | op::LOGICAL_AND | op::LOGICAL_OR | op::LOGICAL_NOT | op::NOT_STRICTLY_FALSE => {
-                (None, 3)
+                3
             }
-            op::INDEX | op::OPT_INDEX | op::OPT_SELECT => (None, 1),
-            _ => (None, 0),
+            op::EQUALS | op::NOT_EQUALS | op::IN => 2,
+            op::INDEX | op::OPT_INDEX | op::OPT_SELECT => 1,
+            _ => 0,
         };
+        let has_dynamic_args = expr.args.iter().all(|arg| output(arg) == Output::Dynamic);
         if let Some(target) = &mut expr.target {
             **target = self.operand(take(&mut **target))?;
         }
@@ -222,10 +221,20 @@ impl Rewriter<'_> {
                 self.operand(take(arg))?
             };
         }
-        Ok(match renamed {
-            Some(name) => call(name, expr.args),
-            None => macros::convert_text_arguments(expr),
-        })
+        let name = expr.func_name.clone();
+        match name.as_str() {
+            op::IN => return Ok(call("@contained", expr.args)),
+            op::INDEX => expr.args[0] = call("@indexOperand", vec![take(&mut expr.args[0])]),
+            op::OPT_INDEX | op::OPT_SELECT => {
+                expr.args[0] = call("@optionalOperand", vec![take(&mut expr.args[0])]);
+            }
+            _ => {}
+        }
+        if name == "duration" || (has_dynamic_args && matches!(name.as_str(), op::ADD | op::SUBSTRACT)) {
+            return Ok(call("@checkDuration", vec![node(Expr::Call(expr)), string(name)]));
+        }
+        expr.func_name = library::internal_name(&name).unwrap_or(name);
+        Ok(macros::convert_text_arguments(expr))
     }
 
     fn check_function(&self, expr: &CallExpr) -> Result<(), CompileError> {

@@ -44,6 +44,7 @@ fn json_values_behave_like_cel_values() {
         self.?missing.a.orValue(7) == 7 && self.map[?'a'].value() == 1 && self.?n.orValue(self.missing) == 3
         self.?n.optMap(n, n + 1) == optional.of(4) && !self.?missing.optFlatMap(n, optional.of(n)).hasValue()
         self.?missing.or(self.?n).value() == 3 && [?self.?missing, 1] == [1] && self.list.first().value() == 3
+        !self.none.?a.hasValue() && !self.?none.?a.hasValue() && !self.n[?0].hasValue() && !self.?none[0].hasValue()
         self.map.all(k, v, self.map[k] == v) && self.list.exists(i, v, i == 1 && v == 1)
         self.list.existsOne(i, v, v > 2) && self.list.transformList(i, v, i > 0, i + v) == [2, 4]
         self.map.transformMap(k, v, v * 2) == {'a': 2, 'b': 4}
@@ -117,6 +118,15 @@ fn errors_name_their_cause() {
         ("self.list[3]", "index out of bounds: 3"),
         ("self.n + self.s", "no such overload"),
         ("self.n / 0", "division by zero"),
+        ("self.none[0]", "no such overload"),
+        ("0.0 / 0.0 < 1.0", "no such overload"),
+        ("duration('2562048h')", "type conversion error"),
+        ("duration('2562047h') + duration('1h')", "integer overflow"),
+        ("[duration('2562047h'), duration('1h')].sum()", "integer overflow"),
+        (
+            "timestamp('9000-01-01T00:00:00Z') - timestamp('2000-01-01T00:00:00Z')",
+            "integer overflow",
+        ),
     ] {
         let error = run(source).unwrap_err();
         assert!(error.contains(message), "{source}: {error}");

@@ -57,7 +57,7 @@ pub(super) const FUNCTIONS: &[Overload] = &[
     }),
 ];
 
-fn compare(a: &dyn Val, b: &dyn Val) -> Result<Ordering, ExecutionError> {
+pub(super) fn compare(a: &dyn Val, b: &dyn Val) -> Result<Ordering, ExecutionError> {
     a.as_comparer().ok_or_else(no_overload)?.compare(b)
 }
 
@@ -80,10 +80,12 @@ fn sum<'b, 'v>(items: &(dyn Val + 'v)) -> Outcome<'b, 'v> {
         if !matches!(kind(item), Kind::Int | Kind::UInt | Kind::Double | Kind::Duration) {
             return Err(no_overload());
         }
-        total = Some(match &total {
+        let next = match &total {
             Some(total) => total.as_adder().ok_or_else(no_overload)?.add(item)?.into_owned(),
             None => item.clone_as_boxed(),
-        });
+        };
+        super::intrinsics::check_duration(next.as_ref(), "sum")?;
+        total = Some(next);
     }
     total.map_or_else(|| int(0), |total| Ok(CowVal::Owned(total)))
 }

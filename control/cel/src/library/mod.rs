@@ -1,8 +1,8 @@
 //! The functions of Kubernetes' CEL environment.
 //!
-//! Those defined here are registered first and accept any argument types, so they take precedence over the
-//! `cel` crate's. That replaces the few of its functions whose work the size of their arguments does not
-//! bound.
+//! Those defined here accept any argument types. Some replace functions of the `cel` crate whose work the
+//! size of their arguments does not bound, or whose result differs from Kubernetes'. That crate refuses
+//! overloads that overlap, so `rewrite` calls all of ours by an [`internal_name`].
 
 pub(crate) mod authorizer;
 pub(crate) mod formats;
@@ -68,6 +68,12 @@ fn overloads() -> impl Iterator<Item = &'static Overload> {
         text::FUNCTIONS,
     ];
     tables.into_iter().flatten()
+}
+
+/// Returns the name under which a function is registered, if it is defined here. It starts with `@`.
+pub(crate) fn internal_name(name: &str) -> Option<String> {
+    let is_defined = overloads().any(|overload| overload.name == name);
+    is_defined.then(|| format!("@{}", name.trim_start_matches('@')))
 }
 
 /// The `cel` crate's functions, which it does not list: names, call styles, and numbers of arguments.
@@ -138,9 +144,10 @@ fn build() -> Result<Env, DeclarationError> {
         function,
     } in overloads()
     {
+        let name = &internal_name(name).expect("the function is defined here");
         let is_method = style == Style::Method;
         let id = format!("kubernetes_{name}_{is_method}_{arity}");
-        let args = (0..arity).map(|_| DYN_TYPE).collect();
+        let args: Vec<_> = (0..arity).map(|_| DYN_TYPE).collect();
         if is_method {
             env.add_member_overload(name, &id, DYN_TYPE, args, function)?;
         } else {
