@@ -252,6 +252,7 @@ const VARIANTS: &[(&str, &[&str])] = &[
         &[
             "upgrade::rolling::three_servers_and_two_nodes_are_upgraded_one_at_a_time",
             "upgrade::rolling::local_nodes_are_upgraded_in_place",
+            "upgrade::stopped::three_stopped_servers_and_two_nodes_open",
         ],
     ),
     (

@@ -210,7 +210,7 @@ fn three_machines_are_upgraded_under_load_and_through_kills(user: User) -> Resul
     let ns = first.namespace()?;
     let here = Site::start(&ns, "here", first, first.name(), 30_001)?;
     let there = Site::start(&ns, "there", closed, closed.name(), 30_002)?;
-    let outside = Place::of(laptop.link().netns())?;
+    let outside = Place::in_netns(laptop.link().netns())?;
     let paths = [
         path("a pod on another node", Kind::Http, &here.place, there.pod),
         path("a NodePort", Kind::Http, &outside, (first.address(), 30_001)),

@@ -2,7 +2,8 @@
 //!
 //! `SKIFF_OLD_BIN` names that release's binary; `tests/release-checks/upgrade` sets it. Without it, the tests
 //! that need one start from a copy of the binary under test, which still checks rolling restarts, and report
-//! the upgrade itself as skipped.
+//! the upgrade itself as skipped. A running cluster upgrades only from the previous release, so only the
+//! tests in [`stopped`] take an earlier one.
 
 mod cluster_files;
 mod command;
@@ -11,6 +12,7 @@ mod node_files;
 mod protections;
 mod rolling;
 mod state_files;
+mod stopped;
 mod supervisors;
 mod volumes;
 mod workload;

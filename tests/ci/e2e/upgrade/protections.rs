@@ -21,24 +21,19 @@ fn protective_flags_stay_in_force_after_an_upgrade_and_a_restart(user: User) -> 
     let lan = Lan::new()?;
     let host = lan.host(user)?;
     host.install(&releases.old)?;
-    let protections = Protections::offered_on(&host)?;
-    if !protections.has_audit_log && !protections.is_local_only {
-        skiff_test_skip::unavailable("`skiff up` of the older release has no protective flags");
-        return Ok(());
-    }
-    host.up([host.node_options(), protections.flags()?].concat())
+    host.up([host.node_options(), protective_flags(&host)?].concat())
         .succeeds()?;
     let workload = Workload::start(&host, &[host.name()])?;
-    protections.check("before-the-upgrade")?;
+    check_protections(&host, "before-the-upgrade")?;
 
     host.install(&releases.new)?;
     host.skiff("up").succeeds()?;
     workload.check()?;
-    protections.check("after-the-upgrade")?;
+    check_protections(&host, "after-the-upgrade")?;
 
     host.down().succeeds()?;
     host.skiff("up").succeeds()?;
-    protections.check("after-a-restart")
+    check_protections(&host, "after-a-restart")
 }
 
 fn an_upgrade_closes_a_cluster_unless_another_machine_has_joined(user: User) -> Result<()> {
@@ -76,54 +71,25 @@ fn an_upgrade_closes_a_cluster_unless_another_machine_has_joined(user: User) -> 
     Ok(lan.switch().inside(|| TcpStream::connect(api)).map(drop)?)
 }
 
-struct Protections<'h> {
-    host: &'h Host,
-    is_local_only: bool,
-    has_audit_log: bool,
+/// Returns the flags of `skiff up`, and writes the file that they name.
+fn protective_flags(host: &Host) -> Result<Vec<String>> {
+    let home = host.home();
+    let policy = home.join("audit-policy.json");
+    fs::write(&policy, AUDIT_POLICY)?;
+    host.user().own(&policy)?;
+    Ok(vec![
+        "--local-only".into(),
+        format!("--audit-policy-file={}", policy.display()),
+        format!("--audit-log-path={}/audit.log", home.display()),
+    ])
 }
 
-impl<'h> Protections<'h> {
-    /// Selects the protections that the host's installed release has.
-    fn offered_on(host: &'h Host) -> Result<Self> {
-        let help = host.skiff("up --help").succeeds()?;
-        Ok(Self {
-            host,
-            is_local_only: help.contains("--local-only"),
-            has_audit_log: help.contains("--audit-log-path"),
-        })
-    }
-
-    /// Returns the flags of `skiff up`, and writes the file that they name.
-    fn flags(&self) -> Result<Vec<String>> {
-        let mut flags = Vec::new();
-        if self.is_local_only {
-            flags.push("--local-only".into());
-        }
-        if self.has_audit_log {
-            let home = self.host.home();
-            let policy = home.join("audit-policy.json");
-            fs::write(&policy, AUDIT_POLICY)?;
-            self.host.user().own(&policy)?;
-            flags.push(format!("--audit-policy-file={}", policy.display()));
-            flags.push(format!("--audit-log-path={}/audit.log", home.display()));
-        }
-        Ok(flags)
-    }
-
-    /// Checks that the protections are in force. `step` names the ConfigMap that this asks for.
-    fn check(&self, step: &str) -> Result<()> {
-        if self.is_local_only {
-            listens_only_on_loopback(self.host, "").with_context(|| format!("--local-only {step}"))?;
-        }
-        if self.has_audit_log {
-            // Releases before 0.3.0 do not log the name of a created object, but the URL of a read has it.
-            self.host
-                .kubectl(["get", "configmap", step, "--ignore-not-found"])
-                .succeeds()?;
-            eventually(&format!("an audit event {step}"), || {
-                has(&fs::read_to_string(self.host.home().join("audit.log"))?, &[step])
-            })?;
-        }
-        Ok(())
-    }
+/// Checks that the protections are in force. `step` names the ConfigMap that this asks for.
+fn check_protections(host: &Host, step: &str) -> Result<()> {
+    listens_only_on_loopback(host, "").with_context(|| format!("--local-only {step}"))?;
+    host.kubectl(["get", "configmap", step, "--ignore-not-found"])
+        .succeeds()?;
+    eventually(&format!("an audit event {step}"), || {
+        has(&fs::read_to_string(host.home().join("audit.log"))?, &[step])
+    })
 }

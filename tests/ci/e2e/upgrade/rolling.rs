@@ -1,4 +1,4 @@
-//! Upgrades of running clusters.
+//! Upgrades of running clusters from the previous release.
 
 use std::process::Command;
 
@@ -27,16 +27,9 @@ fn skiff_up_upgrades_in_place(user: User) -> Result<()> {
     let workload = Workload::start(&host, &[host.name()])?;
     let volumes = Volumes::start(&releases, &host, &[&host])?;
     let before = Inventory::take(&host)?;
-    // The oldest of each role: in release 0.1.0 the init process of a shared PID namespace looks like an
-    // agent.
-    let oldest = |role| {
-        host.processes_with(role)
-            .into_iter()
-            .min_by_key(|process| process.start_time)
-    };
     let daemons = [
-        oldest(Role::Server).context("the server")?,
-        oldest(Role::Agent).context("the agent")?,
+        host.processes_with(Role::Server).pop().context("the server")?,
+        host.processes_with(Role::Agent).pop().context("the agent")?,
     ];
 
     host.install(&releases.new)?;
@@ -52,7 +45,7 @@ fn skiff_up_upgrades_in_place(user: User) -> Result<()> {
 }
 
 /// Checks that no field is left with `unknown`, the manager of the nodes of releases up to 0.4.0.
-fn check_field_managers(host: &Host) -> Result<()> {
+pub(super) fn check_field_managers(host: &Host) -> Result<()> {
     let list = "get nodes,leases,pods,persistentvolumes -A -o json --show-managed-fields";
     let list: Value = host.kubectl(list).succeeds()?.parse()?;
     for object in list["items"].as_array().context("the items")? {
@@ -66,10 +59,6 @@ fn check_field_managers(host: &Host) -> Result<()> {
 
 fn local_nodes_are_upgraded_in_place(user: User) -> Result<()> {
     let releases = Releases::copy()?;
-    if !releases.old_has_local_nodes()? {
-        skiff_test_skip::unavailable("the older release has no local nodes");
-        return Ok(());
-    }
     let lan = Lan::new()?;
     let host = lan.host(user)?;
     host.install(&releases.old)?;
@@ -97,25 +86,12 @@ fn local_nodes_are_upgraded_in_place(user: User) -> Result<()> {
 fn three_servers_and_two_nodes_are_upgraded_one_at_a_time(user: User) -> Result<()> {
     let releases = Releases::copy()?;
     let lan = Lan::new()?;
-    let servers = [lan.host(user)?, lan.host(user)?, lan.host(user)?];
-    let nodes = [lan.host(user)?, lan.host(User::Root)?];
-    for host in servers.iter().chain(&nodes) {
-        host.install(&releases.old)?;
-    }
+    let (servers, nodes) = start_five(&lan, user, &releases)?;
     let first = &servers[0];
-    first.serve("")?;
-    let token = first.skiff("token --server").succeeds()?;
-    for server in &servers[1..] {
-        server.serve(["--join", &first.url(), "--token", token.trim()])?;
-    }
-    for (node, server) in nodes.iter().zip(&servers) {
-        node.join(server, "")?;
-        first.wait_nodes_ready(&[node])?;
-    }
     apply_golden_objects(first)?;
     let workload = Workload::start(first, &[nodes[0].name(), nodes[1].name()])?;
     let volumes = Volumes::start(&releases, first, &[&nodes[0], &nodes[1]])?;
-    let repository = volumes.protect(&releases)?;
+    let _repository = volumes.protect(&releases)?;
     let before = Inventory::take(first)?;
     let snapshot = first.home().join("snapshot").display().to_string();
     first.skiff(["snapshot", "save", &snapshot]).succeeds()?;
@@ -152,15 +128,33 @@ fn three_servers_and_two_nodes_are_upgraded_one_at_a_time(user: User) -> Result<
         before.survives_in(&Inventory::take(server)?)?;
     }
     all_members_publish_the_new_version(first)?;
-    if repository.is_some() {
-        volumes.check_still_protected()?;
-    }
+    volumes.check_still_protected()?;
     volumes.check_still_managed()?;
     workload.check_still_managed()?;
     snapshot_restores(&lan.host(user)?, first, &snapshot, &before)
 }
 
-fn apply_golden_objects(cluster: &Cluster) -> Result<()> {
+/// Starts three servers and two nodes of the old release.
+pub(super) fn start_five(lan: &Lan, user: User, releases: &Releases) -> Result<([Host; 3], [Host; 2])> {
+    let servers = [lan.host(user)?, lan.host(user)?, lan.host(user)?];
+    let nodes = [lan.host(user)?, lan.host(User::Root)?];
+    for host in servers.iter().chain(&nodes) {
+        host.install(&releases.old)?;
+    }
+    let first = &servers[0];
+    first.serve("")?;
+    let token = first.skiff("token --server").succeeds()?;
+    for server in &servers[1..] {
+        server.serve(["--join", &first.url(), "--token", token.trim()])?;
+    }
+    for (node, server) in nodes.iter().zip(&servers) {
+        node.join(server, "")?;
+        first.wait_nodes_ready(&[node])?;
+    }
+    Ok((servers, nodes))
+}
+
+pub(super) fn apply_golden_objects(cluster: &Cluster) -> Result<()> {
     cluster
         .kubectl_with_input("apply -f -", std::fs::read(golden("objects.yaml"))?)
         .succeeds()?;
@@ -186,7 +180,7 @@ fn upgrade(host: &Host, role: &str, server: &Host, releases: &Releases) -> Resul
     }
 }
 
-fn all_members_publish_the_new_version(server: &Host) -> Result<()> {
+pub(super) fn all_members_publish_the_new_version(server: &Host) -> Result<()> {
     let version = server.skiff("--version").succeeds()?;
     let version = version.trim().trim_start_matches("skiff ");
     eventually("the members' versions", || {
@@ -198,7 +192,12 @@ fn all_members_publish_the_new_version(server: &Host) -> Result<()> {
 }
 
 /// Restores the old release's snapshot on a new machine, with the keys of `source`.
-fn snapshot_restores(fresh: &Host, source: &Host, snapshot: &str, expected: &Inventory) -> Result<()> {
+pub(super) fn snapshot_restores(
+    fresh: &Host,
+    source: &Host,
+    snapshot: &str,
+    expected: &Inventory,
+) -> Result<()> {
     fresh.skiff(["snapshot", "restore", snapshot]).succeeds()?;
     let kept = ["pki", "cluster.json"].map(|name| source.data_dir().join(name));
     run(Command::new("cp").arg("-a").args(kept).arg(fresh.data_dir()))?.succeeds()?;

@@ -31,9 +31,10 @@ impl<'c> Volumes<'c> {
     pub fn start(releases: &Releases, cluster: &'c Cluster, nodes: &[&'c Host]) -> Result<Self> {
         let volumes = Self {
             ns: cluster.namespace()?,
-            nodes: match releases.old_has_volumes()? {
-                true => nodes.to_vec(),
-                false => Vec::new(),
+            nodes: if releases.old_has_volumes()? {
+                nodes.to_vec()
+            } else {
+                Vec::new()
             },
         };
         for node in &volumes.nodes {
@@ -129,6 +130,19 @@ impl<'c> Volumes<'c> {
         })
     }
 
+    /// Checks that each pod has started again, and has found the line of its first start.
+    pub fn check_reopened(&self) -> Result<()> {
+        for node in &self.nodes {
+            eventually("the line of the first start", || {
+                has(
+                    &self.ns.kubectl(["logs", node.name()]).succeeds()?,
+                    &["old\nold\n"],
+                )
+            })?;
+        }
+        Ok(())
+    }
+
     /// Checks that the new release knows the volumes to be in use, gives them to new pods, and deletes them
     /// with their claims.
     pub fn check_still_managed(&self) -> Result<()> {
@@ -160,6 +174,7 @@ impl<'c> Volumes<'c> {
     fn append(&self, node: &str, expected: &str, line: &str) -> Result<()> {
         let script = format!("trap exit TERM; echo {line} >>/data/file; cat /data/file; sleep 100000 & wait");
         let mut pod = pod_with_claim(node, node, &self.ns.cluster().image("v1")?, &script);
+        pod["spec"]["restartPolicy"] = "Always".into();
         pod["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": node});
         self.ns.apply(&[pod])?;
         self.ns.wait_ready(node)?;

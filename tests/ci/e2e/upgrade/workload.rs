@@ -67,6 +67,13 @@ impl<'c> Workload<'c> {
                     .as_str(),
                 "started\n",
             )?;
+        }
+        self.check_traffic()
+    }
+
+    /// Checks that each pod reaches the Service of each node by name.
+    pub fn check_traffic(&self) -> Result<()> {
+        for replica in &self.replicas {
             for target in &self.replicas {
                 let request = format!("timeout 3 wget -q -O - http://{}/", target.node);
                 eventually(&format!("{} to reach {}", replica.node, target.node), || {
