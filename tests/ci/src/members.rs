@@ -247,6 +247,8 @@ impl Members {
             anyhow::ensure!(votes, "member {number} does not vote yet: {list:?}");
             let is_led = list.iter().any(|member| member["leader"] == true);
             anyhow::ensure!(is_led, "there is no leader yet: {list:?}");
+            // A new server votes before it has created its namespaces and roles.
+            self.get(number, "/readyz/poststarthook/bootstrap")?;
             Ok(None)
         })
         .with_context(|| self.log_of(number))?;
@@ -261,12 +263,16 @@ impl Members {
     /// # Errors
     /// When it does not answer.
     pub fn list(&self, number: usize) -> Result<Vec<Value>> {
-        let request = http::Request::get("/skiff/v1/members").body(Vec::new())?;
-        let answer: Value = self.block_on(async {
-            let asked = async { Ok::<_, anyhow::Error>(self.connect(number).await?.request(request).await?) };
-            tokio::time::timeout(std::time::Duration::from_secs(5), asked).await?
-        })?;
+        let answer: Value = self.get(number, "/skiff/v1/members")?.parse()?;
         Ok(answer["members"].as_array().cloned().unwrap_or_default())
+    }
+
+    fn get(&self, number: usize, path: &str) -> Result<String> {
+        let request = http::Request::get(path).body(Vec::new())?;
+        self.block_on(async {
+            let asked = async { Ok(self.connect(number).await?.request_text(request).await?) };
+            tokio::time::timeout(std::time::Duration::from_secs(5), asked).await?
+        })
     }
 
     /// Returns the leader, as member `asked` sees it.

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use futures::StreamExt as _;
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::{
     Api,
     api::{PostParams, WatchParams},
@@ -43,13 +43,6 @@ fn requests_are_written_down_as_the_policy_says() -> Result<()> {
     let log_path = log.to_string_lossy();
     let options = ["--audit-policy-file", &policy, "--audit-log-path", &log_path];
     let members = Members::start_with(1, options.as_slice())?;
-    // A new server votes before it has created its namespaces.
-    eventually("the default namespace", || {
-        members.block_on(async {
-            let namespaces: Api<Namespace> = Api::all(members.connect(0).await?);
-            Ok(namespaces.get("default").await?)
-        })
-    })?;
     members.block_on(async {
         let client = members.connect(0).await?;
         let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "default");
