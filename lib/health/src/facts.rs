@@ -31,16 +31,6 @@ pub struct Facts {
     pub awaits_confirmation: bool,
 }
 
-/// A server of release 0.5.0 or earlier tells only of its group.
-impl From<Group> for Facts {
-    fn from(group: Group) -> Self {
-        Self {
-            group,
-            ..Self::default()
-        }
-    }
-}
-
 /// The Raft group, as `/skiff/v1/members` describes it in every release.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Group {
@@ -59,7 +49,7 @@ pub struct Member {
     pub id: u64,
     /// The member's host name.
     pub name: String,
-    /// The release that the member last ran. A leader of release 0.1.0 does not tell.
+    /// The release that the member last ran.
     pub version: Option<String>,
     /// The member's part in the group.
     pub role: Role,

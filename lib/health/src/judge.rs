@@ -140,7 +140,7 @@ impl Findings {
                     Reason::HealthUnknown,
                     Subject::Member(id),
                     format!("{server} has not reported on its disk, certificates and backups."),
-                    "Upgrade it if it runs 0.5.0 or earlier. Otherwise check its log, and that all servers reach it.",
+                    "Upgrade it if it runs 0.5.0. Otherwise check its log, and that all servers reach it.",
                 );
             }
         }

@@ -7,6 +7,7 @@
 //! A *finding* is one thing that is wrong, with its remedy. A member *works* if it answers, has caught up,
 //! can write its log and is not about to be stopped.
 
+mod earlier_releases;
 mod facts;
 mod finding;
 mod judge;
@@ -14,8 +15,7 @@ mod quorum;
 #[cfg(test)]
 mod tests;
 
-use jiff::Timestamp;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 pub use self::{
     facts::{Backup, Claim, Disk, Facts, Group, Member, Node, Renewal, Role, ServerReport},
@@ -37,15 +37,6 @@ pub struct Health {
 }
 
 impl Health {
-    /// Judges a cluster by its answer at `/skiff/v1/members`. A server of release 0.5.0 or earlier has only
-    /// that, and answers 404 at [`PATH`].
-    ///
-    /// # Errors
-    /// `list` does not describe a [`Group`].
-    pub fn from_members<'de, D: Deserializer<'de>>(list: D, now: Timestamp) -> Result<Self, D::Error> {
-        Ok(judge(&Group::deserialize(list)?.into(), now))
-    }
-
     /// Tells what stopping the members with these IDs does to the quorum.
     pub fn stop_impact(&self, ids: &[u64]) -> StopImpact {
         match &self.quorum {

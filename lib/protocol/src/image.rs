@@ -32,8 +32,7 @@ pub fn is_digest(text: &str) -> bool {
     hex.len() == 64 && hex.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// The header in which a server tells a node which tenant's share an upload uses. Releases up to 0.3.0
-/// neither send nor read it.
+/// The header in which a server tells a node which tenant's share an upload uses.
 pub const TENANT_HEADER: &str = "skiff-tenant";
 
 /// Whether the text may name an upload, a pin or a cached blob. Such a name is safe in a path and in a URL.

@@ -62,14 +62,8 @@ impl fmt::Display for Remedy {
 
 /// Quotes a word for a command that a person pastes into a shell.
 pub fn shell_word(word: &str) -> String {
-    match !word.is_empty()
-        && word
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "-_=/.,:@+".contains(c))
-    {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', "'\\''")),
-    }
+    let quoted = shlex::Quoter::new().allow_nul(true).quote(word);
+    quoted.expect("only a NUL can be refused").into_owned()
 }
 
 /// Makes a [`Remedy`] from the arguments of `format!`.

@@ -19,6 +19,7 @@ use tokio::{
     task::{AbortHandle, JoinError, JoinSet},
 };
 use tokio_util::sync::CancellationToken;
+use tracing::{Instrument as _, Span};
 
 pub use self::locks::Locks;
 
@@ -56,6 +57,11 @@ pub struct Tasks {
     stop: CancellationToken,
 }
 
+/// Returns the span of an essential task. It has no parent, because the task outlives its caller's work.
+fn span(name: &'static str) -> Span {
+    tracing::info_span!(parent: None, "task", name)
+}
+
 impl Tasks {
     /// Spawns a task that may return.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
@@ -74,6 +80,7 @@ impl Tasks {
     /// Spawns a task that the process cannot work without. The task goes on after [`Self::stop`]: pods may
     /// need it to terminate, or it cleans up by itself.
     pub fn spawn_essential(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        let task = task.instrument(span(name));
         self.add(async move {
             task.await;
             Some(name)
@@ -86,6 +93,7 @@ impl Tasks {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
+        let task = task.instrument(span(name));
         let task = self.stop.clone().run_until_cancelled_owned(task);
         self.add(async move { task.await.map(|()| name) });
     }
@@ -104,7 +112,7 @@ impl Tasks {
         let (alive, ended) = oneshot::channel::<()>();
         thread::Builder::new().name(name.into()).spawn(move || {
             let _alive = alive;
-            work();
+            span(name).in_scope(work);
         })?;
         self.spawn_essential_until_stop(name, async {
             // The thread has ended, whether it returned or panicked.

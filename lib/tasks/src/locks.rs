@@ -26,10 +26,10 @@ impl<K> Locks<K> {
 impl<K: Ord> Locks<K> {
     /// Waits for the lock of `key`. Callers get it in the order of their arrival. Cancel-safe.
     pub async fn lock(&self, key: K) -> OwnedMutexGuard<()> {
-        self.of(key).lock_owned().await
+        self.mutex(key).lock_owned().await
     }
 
-    pub(crate) fn of(&self, key: K) -> Arc<tokio::sync::Mutex<()>> {
+    pub(crate) fn mutex(&self, key: K) -> Arc<tokio::sync::Mutex<()>> {
         let mut locks = self.0.lock();
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         Arc::clone(locks.entry(key).or_default())
@@ -47,7 +47,7 @@ mod tests {
         for key in 1..100 {
             drop(locks.lock(key).await);
         }
-        assert!(locks.of(0).try_lock().is_err());
+        assert!(locks.mutex(0).try_lock().is_err());
         assert_eq!(locks.0.lock().len(), 1);
     }
 }

@@ -81,14 +81,14 @@ impl Lane {
         .await
     }
 
-    fn of(path: &Path) -> Self {
-        Self(LANES.of(path.to_owned()))
+    fn for_path(path: &Path) -> Self {
+        Self(LANES.mutex(path.to_owned()))
     }
 }
 
 /// Runs `work` in the [`Lane`] of `path`.
 pub async fn on_path<T: Send + 'static>(path: &Path, work: impl FnOnce() -> T + Send + 'static) -> T {
-    Lane::of(path).run(work).await
+    Lane::for_path(path).run(work).await
 }
 
 /// The error for a filesystem that has not responded in time.
@@ -105,7 +105,7 @@ pub async fn on_host_path<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Unresponsive> {
     let done = timeout(HOST_PATH_TIMEOUT, async {
-        let turn = Lane::of(path).0.lock_owned().await;
+        let turn = Lane::for_path(path).0.lock_owned().await;
         let thread = HOST_PATH_THREADS.acquire(namespace).await;
         run(move || {
             let _held = (turn, thread);

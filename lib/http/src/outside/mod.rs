@@ -242,11 +242,10 @@ impl Client {
     /// Asks the proxy once more for a tunnel to `url`, because reqwest discards the status of a refusal.
     /// Returns `None` unless it refuses again, and the caller then reports the first error.
     async fn tunnel_refusal(&self, url: &Url) -> Option<StatusCode> {
-        let proxy = self
-            .proxies
-            .choose(url)
-            .ok()?
-            .filter(|_| url.scheme() == "https")?;
+        if url.scheme() != "https" {
+            return None;
+        }
+        let proxy = self.proxies.choose(url).ok()??;
         let client = Self::builder(&self.tls, Proxy::all(proxy.clone()).ok()?)
             .build()
             .ok()?;

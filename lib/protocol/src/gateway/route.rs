@@ -11,7 +11,7 @@ pub struct Route {
     pub kind: String,
     /// `namespace/name`.
     pub owner: String,
-    /// The UID, for events. Release 0.3.0 neither sends nor reads this field.
+    /// The UID, for events.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub uid: String,
     /// The creation timestamp. Of two equal matches, that of the older route wins.
@@ -29,8 +29,7 @@ pub struct Attachment {
     pub listener: String,
     /// The host names that the route and the listener have in common. An empty one stands for all.
     pub hosts: Vec<String>,
-    /// Maps some of these host names to the namespaces whose Ingresses had the name first. Release 0.3.0
-    /// neither sends nor reads this field.
+    /// Maps some of these host names to the namespaces whose Ingresses had the name first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub yields_to: BTreeMap<String, Vec<String>>,
     /// The key of the certificate that the Gateway shows to backends. If there is no such item, backends with

@@ -94,7 +94,7 @@ impl Middleware {
         let mut types = spec.as_object().into_iter().flatten();
         let known = match (types.next(), types.next()) {
             (Some((name, settings)), None) if name == "redirectScheme" => {
-                Redirect::of(settings).map(Self::Redirect)
+                Redirect::parse(settings).map(Self::Redirect)
             }
             (Some((name, settings)), None) if name == "chain" => {
                 members(namespace, settings).map(Self::Chain)
@@ -106,7 +106,7 @@ impl Middleware {
 }
 
 impl Redirect {
-    fn of(settings: &Value) -> Option<Self> {
+    fn parse(settings: &Value) -> Option<Self> {
         if settings["scheme"] != "https" {
             return None;
         }
@@ -164,9 +164,10 @@ pub fn resolve(all: &impl Lookup, namespace: &str, annotation: &str) -> Result<R
         let id = reference.trim().strip_suffix(PROVIDER);
         let id = id.filter(|id| id.len() <= MAX_ID_BYTES);
         let id = id.ok_or(Fault::InvalidReference)?;
-        let redirect = match id.starts_with(&own_prefix) {
-            true => follow(all, id, namespace, &mut room)?,
-            false => follow_everywhere(all, id, &mut room)?,
+        let redirect = if id.starts_with(&own_prefix) {
+            follow(all, id, namespace, &mut room)?
+        } else {
+            follow_everywhere(all, id, &mut room)?
         };
         first = first.or(Some(redirect));
     }

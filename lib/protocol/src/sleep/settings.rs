@@ -160,7 +160,8 @@ impl<'a, F: Fn(&str) -> Option<&'a str>> Reader<F> {
     ) -> Vec<T> {
         let entries = self.value(annotation, expected, |text| {
             let entry = |(index, text): (usize, &str)| {
-                parse(text).filter(|_| index < MAX_ENTRIES && (1..=MAX_ENTRY_BYTES).contains(&text.len()))
+                let fits = index < MAX_ENTRIES && (1..=MAX_ENTRY_BYTES).contains(&text.len());
+                if fits { parse(text) } else { None }
             };
             text.split_terminator(',')
                 .map(str::trim)

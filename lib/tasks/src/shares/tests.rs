@@ -67,7 +67,11 @@ fn under_a_lock_an_item_waits_for_at_most_one_of_each_other_tenant() {
             };
             assert!(turns.start().is_none(), "seed {seed}");
             served += usize::from(&*tenant == "blue");
-            overtaken = overtaken.filter(|_| &*tenant != "blue").map(|count| count + 1);
+            overtaken = if &*tenant == "blue" {
+                None
+            } else {
+                overtaken.map(|count| count + 1)
+            };
             assert!(overtaken <= Some(others), "seed {seed}");
             turns.finish(&tenant);
         }
