@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
+use skiff_objects::{NodeFacts as _, PodFacts as _};
 use skiff_protocol::volume::FOLLOW_POD;
 use skiff_resources::local_volume::placement_to_move;
 use tokio::time::Instant;
@@ -12,7 +13,7 @@ use tokio::time::Instant;
 use crate::{
     actions::Action,
     api::{Api, CLAIMS, DAEMON_SETS, Failure, JSON, PODS, VOLUMES, url},
-    object::{Object as _, claim_names},
+    object::Object as _,
     route::Target,
 };
 
@@ -53,7 +54,7 @@ pub struct Pod {
 
 impl Pod {
     async fn plan(api: &Api, node: &Value, object: Value) -> Result<Self, Failure> {
-        let is_finished = matches!(object.text("status.phase"), "Succeeded" | "Failed");
+        let is_finished = object.has_ended();
         let mut state = State::Planned;
         let mut is_managed = object.controller().is_some();
         if object.at("metadata.annotations")["kubernetes.io/config.mirror"].is_string() {
@@ -94,7 +95,7 @@ impl Pod {
             pod.volumes
                 .extend(paths.map(|path| format!("The host path {path} stays on this node.")));
         }
-        for name in Vec::from_iter(claim_names(&pod.object)) {
+        for name in Vec::from_iter(pod.object.claim_names().map(String::from)) {
             match read_volume(api, pod.object.namespace(), &name).await {
                 Ok((claim, volume)) => pod.add_volume(node, &claim, &volume, is_finished),
                 Err(Failure::NotFound(_)) => {}
@@ -243,7 +244,7 @@ impl Drain {
     pub async fn advance(&mut self) -> Result<(), Failure> {
         tokio::time::sleep(POLL_INTERVAL).await;
         let node = self.api.get_same(&self.node.api_path(), &self.uid).await?;
-        if !node.is("spec.unschedulable") {
+        if !node.is_cordoned() {
             return Err(Failure::Refused("the node was uncordoned".into()));
         }
         let present = self.list().await?;

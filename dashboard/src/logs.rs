@@ -139,9 +139,10 @@ impl Reader {
             if length.map_err(|error| Failure::Unreachable(error.to_string()))? == 0 {
                 return Ok(());
             }
-            let (time, text) = split_time(&line)
-                .filter(|_| starts_line)
-                .unwrap_or((position.0, &line));
+            let (time, text) = match split_time(&line) {
+                Some(split) if starts_line => split,
+                _ => (position.0, &line[..]),
+            };
             position = if time > position.0 {
                 (time, 0)
             } else {

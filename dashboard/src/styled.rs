@@ -22,7 +22,7 @@ pub struct Style {
 }
 
 impl Style {
-    pub fn of(cell: &vt100::Cell) -> Self {
+    pub fn from_cell(cell: &vt100::Cell) -> Self {
         let classes = [
             ("bold", cell.bold()),
             ("dim", cell.dim()),
@@ -101,7 +101,7 @@ impl vte::Perform for LogStyler {
             let params = params.iter().map(join).collect::<Vec<_>>().join(";");
             let pen = self.pen.get_or_insert_default();
             pen.process(format!("\x1b[{params}m\rx").as_bytes());
-            self.style = pen.screen().cell(0, 0).map(Style::of).unwrap_or_default();
+            self.style = pen.screen().cell(0, 0).map(Style::from_cell).unwrap_or_default();
         }
     }
 }

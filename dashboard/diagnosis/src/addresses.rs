@@ -4,11 +4,12 @@
 use std::collections::{BTreeSet, HashSet};
 
 use serde_json::Value;
+use skiff_objects::PodFacts as _;
 
 use super::{Case, Report, group_of};
 use crate::{
     api::{PODS, SERVICES},
-    object::{Object as _, containers},
+    object::Object as _,
 };
 
 const MAX_NOTES: usize = 20;
@@ -27,10 +28,13 @@ const HOST_FLAG_PROGRAMS: [&str; 5] = ["pg_isready", "psql", "mysql", "mysqladmi
 pub fn check(case: &Case, report: &mut Report) {
     let mut notes = BTreeSet::new();
     let mut owners = HashSet::new();
-    let pods = case.of(&PODS).map(|subject| &*subject.object);
+    let pods = case.subjects_of(&PODS).map(|subject| &*subject.object);
     for pod in pods.filter(|pod| owners.insert(group_of(pod))) {
         let namespace = pod.namespace();
-        let texts = containers(pod).flat_map(settings).take(MAX_SETTINGS);
+        let texts = pod
+            .init_and_main_containers()
+            .flat_map(settings)
+            .take(MAX_SETTINGS);
         for (name, port) in texts
             .flat_map(|text| addresses(text, namespace))
             .take(MAX_ADDRESSES)

@@ -1,16 +1,19 @@
 //! Remedies for pods that name the container, object or value in question. `remedies` has the general ones.
 
 use serde_json::Value;
+use skiff_objects::PodFacts as _;
 use skiff_protocol::messages::{PullBackOff, StartFailure};
 
 use super::{Case, Subject, Text, addresses};
 use crate::{
     api::SERVICES,
-    object::{Object as _, containers, needs_endpoints, ready_endpoints, service_selects},
+    object::{Object as _, needs_endpoints, ready_endpoints, service_selects},
 };
 
 fn spec<'a>(pod: &'a Value, status: &Value) -> &'a Value {
-    let found = containers(pod).find(|container| container["name"] == status["name"]);
+    let found = pod
+        .init_and_main_containers()
+        .find(|container| container["name"] == status["name"]);
     found.unwrap_or(&Value::Null)
 }
 

@@ -42,7 +42,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    fn of_status(code: u16, message: String) -> Self {
+    fn from_status(code: u16, message: String) -> Self {
         match code {
             403 => Self::Forbidden(message),
             404 => Self::NotFound(message),
@@ -54,7 +54,7 @@ impl Failure {
 impl From<kube::Error> for Failure {
     fn from(error: kube::Error) -> Self {
         if let kube::Error::Api(status) = error {
-            return Self::of_status(
+            return Self::from_status(
                 status.code,
                 SecretFilter::default().apply(&status.message, &Value::Null),
             );
@@ -188,7 +188,7 @@ impl Reply {
         let message = self.body["message"]
             .as_str()
             .map_or(self.status.to_string(), Into::into);
-        Err(Failure::of_status(self.status.as_u16(), message))
+        Err(Failure::from_status(self.status.as_u16(), message))
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use skiff_objects::Conditions as _;
 use skiff_protocol::{names::local_volume::PROVISIONER, volume::CopyKind};
 use skiff_volume_plan::{
     inventory::{Inventory, Remedy, Sight},
@@ -22,14 +23,13 @@ const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 const METRICS_POLL: Duration = Duration::from_secs(15);
 
 pub fn nodes(case: &Case, report: &mut Report) {
-    for node in case.of(&NODES) {
-        let conditions = node.object.items("status.conditions");
-        let has_reported = conditions.iter().any(|condition| condition["type"] == "Ready");
+    for node in case.subjects_of(&NODES) {
+        let has_reported = node.object.condition("Ready").is_some();
         if !has_reported && !is_recent(node.object.time("metadata.creationTimestamp")) {
             let why = "No agent has ever reported its state.";
             report.add(node, Tone::Bad, "NotReady", why).remedy = node.remedy("NodeDown");
         }
-        for condition in conditions {
+        for condition in node.object.conditions() {
             let (tone, kind) = match (condition.text("type"), condition.text("status")) {
                 ("Ready", "False" | "Unknown") => {
                     report
@@ -66,7 +66,7 @@ fn note_limit(case: &Case, node: &Subject, condition: &Value, report: &mut Repor
 }
 
 pub fn claims(case: &Case, report: &mut Report) {
-    for claim in case.of(&CLAIMS) {
+    for claim in case.subjects_of(&CLAIMS) {
         let phase = claim.object.text("status.phase");
         if phase == "Pending" {
             pending(case, claim, report);
@@ -74,7 +74,7 @@ pub fn claims(case: &Case, report: &mut Report) {
             report.add(claim, Tone::Bad, phase, "Its volume is gone.");
         }
         for kind in ["ControllerResizeError", "NodeResizeError"] {
-            if let Some(condition) = claim.object.condition(kind, "True") {
+            if let Some(condition) = claim.object.condition_if(kind, "True") {
                 report.add_reported(claim, Tone::Warn, kind, condition);
             }
         }

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use serde_json::{Value, json};
+use skiff_objects::{Conditions as _, PodFacts as _};
 
 use super::{Case, Report, Subject, Text, is_recent};
 use crate::{
@@ -44,12 +45,7 @@ pub fn check(case: &Case, report: &mut Report) {
             "" => String::new(),
             _ => format!("Its finalizers: {finalizers}."),
         };
-        let key = (
-            &subject.kind,
-            object.namespace(),
-            object.text("spec.nodeName"),
-            finalizers,
-        );
+        let key = (&subject.kind, object.namespace(), object.node_name(), finalizers);
         if let Some(first) = groups.get(&key) {
             report.problems[*first].others += 1;
             continue;
@@ -97,16 +93,15 @@ fn namespace(case: &Case, subject: &Subject, report: &mut Report) {
         (is_stopping(holder), is_secondary)
     });
     let messages = |kinds: &[&str]| {
-        let conditions = kinds.iter().filter_map(|kind| object.condition(kind, "True"));
+        let conditions = kinds.iter().filter_map(|kind| object.condition_if(kind, "True"));
         Vec::from_iter(conditions.map(|condition| format!("{}.", condition.text("message"))))
     };
     let failures = messages(&FAILURES);
-    let mut causes = match holders.is_empty() {
-        true => messages(&REMAINDERS),
-        false => {
-            let names = Vec::from_iter(holders.iter().map(|holder| describe(holder)));
-            vec![format!("It is held by {}.", format::some_of(&names))]
-        }
+    let mut causes = if holders.is_empty() {
+        messages(&REMAINDERS)
+    } else {
+        let names = Vec::from_iter(holders.iter().map(|holder| describe(holder)));
+        vec![format!("It is held by {}.", format::some_of(&names))]
     };
     causes.extend(failures.iter().cloned());
     let has_content = !causes.is_empty();
@@ -178,7 +173,7 @@ fn release(case: &Case, subject: &Subject) -> Text {
     }
     if subject.resource == CLAIMS {
         let pods = case.evidence.list(&PODS, object.namespace()).unwrap_or_default();
-        let users = claim_users(object, pods.iter());
+        let users = claim_users(object, pods.within(object.namespace()).map(AsRef::as_ref));
         let users = Vec::from_iter(users.map(|pod| pod.name().to_owned()));
         if !users.is_empty() {
             return format!(

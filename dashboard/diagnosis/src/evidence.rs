@@ -198,9 +198,10 @@ impl<'a> Evidence<'a> {
     /// Reads one object. Returns `None` if it does not exist, or cannot be read.
     pub fn fetch(&self, (group, kind): (&str, &str), namespace: &str, name: &str) -> Option<Subject> {
         let kinds = self.read("discovery", self.cache.kinds())?;
-        let kind = kinds
-            .get(group, kind)
-            .filter(|_| !matches!(name, "" | "." | ".."))?;
+        if matches!(name, "" | "." | "..") {
+            return None;
+        }
+        let kind = kinds.get(group, kind)?;
         let path = kind
             .resource
             .object(if kind.is_namespaced { namespace } else { "" }, name);
@@ -226,8 +227,8 @@ impl<'a> Evidence<'a> {
                 .cache
                 .excerpt(&path, "", NODE_POLL, |text| serde_json::from_str(text).ok());
             let is_current = answer.failure.is_none();
-            self.read(&format!("{what} from nodes/proxy"), answer)
-                .filter(|_| is_current)
+            let read = self.read(&format!("{what} from nodes/proxy"), answer);
+            if is_current { read } else { None }
         };
         questions.into_iter().take(MAX_NODES).filter_map(ask).collect()
     }

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
+use skiff_objects::{Conditions as _, PodFacts as _};
 
 use super::Case;
 use crate::{
@@ -25,19 +26,22 @@ pub fn forget(case: &mut Case) {
     };
     let mut past = HashSet::new();
     let mut settled = HashSet::new();
-    for job in case.of(&JOBS).map(|job| &*job.object) {
-        let is_replaced = job.condition("Failed", "True").is_some()
+    for job in case.subjects_of(&JOBS).map(|job| &*job.object) {
+        let is_replaced = job.has_condition("Failed", "True")
             && !case.is_root(job)
             && last_success(job) > job.time("metadata.creationTimestamp");
         if is_replaced {
             past.insert(job.uid().to_owned());
         }
-        if is_replaced || job.condition("Complete", "True").is_some() {
+        if is_replaced || job.has_condition("Complete", "True") {
             settled.insert(job.uid());
         }
     }
     let mut available = HashMap::<_, Vec<_>>::new();
-    for object in case.of(&DEPLOYMENTS).map(|deployment| &*deployment.object) {
+    for object in case
+        .subjects_of(&DEPLOYMENTS)
+        .map(|deployment| &*deployment.object)
+    {
         if object.int("status.availableReplicas") >= object.int("spec.replicas") {
             available
                 .entry(object.namespace())
@@ -46,9 +50,9 @@ pub fn forget(case: &mut Case) {
         }
     }
     for pod in case
-        .of(&PODS)
+        .subjects_of(&PODS)
         .map(|pod| &*pod.object)
-        .filter(|pod| pod.at("status.phase") == "Failed" && !case.is_root(pod))
+        .filter(|pod| pod.phase() == "Failed" && !case.is_root(pod))
     {
         let mut selectors = available.get(pod.namespace()).into_iter().flatten();
         let is_replica = pod

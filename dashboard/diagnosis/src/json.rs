@@ -69,19 +69,6 @@ pub trait Object {
         !self.at("metadata.deletionTimestamp").is_null()
     }
 
-    /// Returns the condition of this type if it has this status.
-    fn condition(&self, kind: &str, status: &str) -> Option<&Value> {
-        let conditions = self.items("status.conditions");
-        conditions
-            .iter()
-            .find(|c| c["type"] == kind && c["status"] == status)
-    }
-
-    /// Whether the condition `Ready` is true.
-    fn is_ready(&self) -> bool {
-        self.condition("Ready", "True").is_some()
-    }
-
     /// Returns the owner reference of the controller.
     fn controller(&self) -> Option<&Value> {
         let owners = self.items("metadata.ownerReferences");
@@ -102,13 +89,6 @@ pub fn plain(value: &Value) -> String {
         Value::Null => String::new(),
         other => other.to_string(),
     }
-}
-
-/// Returns a pod's init containers, then its other containers.
-pub fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
-    pod.items("spec.initContainers")
-        .iter()
-        .chain(pod.items("spec.containers"))
 }
 
 /// Whether a field or a column of this name has sentences of a server or a controller.

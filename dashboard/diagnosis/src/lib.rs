@@ -1,4 +1,4 @@
-//! Finds and explains problems, for the dashboard ([`of_namespace`], [`of_object`]) and for `skiff why`
+//! Finds and explains problems, for the dashboard ([`diagnose_namespace`], [`diagnose_object`]) and for `skiff why`
 //! ([`diagnose`]).
 //!
 //! `scope` chooses the objects, and the other modules check them. `warnings` then adds the Warning events
@@ -42,6 +42,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use serde_json::Value;
+use skiff_objects::PodFacts as _;
 
 use self::evidence::{Evidence, Listing};
 pub use self::{
@@ -51,7 +52,7 @@ pub use self::{
 use crate::{
     api::{CLAIMS, NAMESPACES, NODES, PODS, Resource},
     cache::Cache,
-    object::{Object as _, Tone, containers},
+    object::{Object as _, Tone},
 };
 
 /// An object may take this long to become ready before that alone is a problem.
@@ -88,16 +89,17 @@ impl Subject {
     /// Fills the template of a remedy with `values`, and with those that `remedies::TABLE` describes.
     fn fill(&self, template: &str, values: &[(&str, &str)]) -> Text {
         let object = &*self.object;
-        let reference = match self.resource.group.contains('.') {
-            true => format!(
+        let reference = if self.resource.group.contains('.') {
+            format!(
                 "{}.{}/{}",
                 self.resource.plural,
                 self.resource.group,
                 object.name()
-            ),
-            false => format!("{}/{}", self.kind.to_lowercase(), object.name()),
+            )
+        } else {
+            format!("{}/{}", self.kind.to_lowercase(), object.name())
         };
-        let node = match object.text("spec.nodeName") {
+        let node = match object.node_name() {
             _ if self.resource == NODES => object.name(),
             "" => "NODE",
             name => name,
@@ -175,7 +177,7 @@ impl<T: Into<Text>> From<T> for Note {
 
 /// The conclusion of a [`Report`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum Conclusion {
     /// There are problems.
     Problems,
     /// No problem was found, but some evidence is missing.
@@ -210,15 +212,15 @@ impl Report {
     }
 
     /// Draws the conclusion.
-    pub fn verdict(&self) -> Verdict {
+    pub fn conclusion(&self) -> Conclusion {
         if !self.problems.is_empty() {
-            Verdict::Problems
+            Conclusion::Problems
         } else if self.is_loading() || !self.unchecked.is_empty() {
-            Verdict::Incomplete
+            Conclusion::Incomplete
         } else if self.has_warnings {
-            Verdict::Warnings
+            Conclusion::Warnings
         } else {
-            Verdict::Healthy
+            Conclusion::Healthy
         }
     }
 
@@ -268,7 +270,7 @@ struct Case<'a> {
 }
 
 impl Case<'_> {
-    fn of(&self, resource: &Resource) -> impl Iterator<Item = &Subject> {
+    fn subjects_of(&self, resource: &Resource) -> impl Iterator<Item = &Subject> {
         self.subjects
             .iter()
             .filter(move |subject| subject.resource == *resource)
@@ -322,7 +324,7 @@ fn is_recent(time: Option<Timestamp>) -> bool {
 
 /// Whether a start at `since` is within the time that the pod's probes allow.
 fn is_starting(pod: &Value, since: Option<Timestamp>) -> bool {
-    let allowed = containers(pod).map(|container| {
+    let allowed = pod.init_and_main_containers().map(|container| {
         let probe = &container["startupProbe"];
         let startup =
             probe.int("initialDelaySeconds") + probe.int("periodSeconds") * probe.int("failureThreshold");
@@ -335,12 +337,12 @@ fn is_starting(pod: &Value, since: Option<Timestamp>) -> bool {
 
 /// Diagnoses the nodes and one namespace, or all for an empty one. The worst problems come first, and causes
 /// before symptoms.
-pub fn of_namespace(cache: &Cache, namespace: &str) -> Report {
+pub fn diagnose_namespace(cache: &Cache, namespace: &str) -> Report {
     examine(cache, namespace, other_kinds::suspects)
 }
 
-/// Diagnoses like [`of_namespace`], but only the watched kinds, which suffices for Services and routes.
-pub fn of_watched_kinds(cache: &Cache, namespace: &str) -> Report {
+/// Diagnoses like [`diagnose_namespace`], but only the watched kinds, which suffices for Services and routes.
+pub fn diagnose_watched_kinds(cache: &Cache, namespace: &str) -> Report {
     examine(cache, namespace, |_, _| Vec::new())
 }
 
@@ -365,9 +367,9 @@ fn examine(cache: &Cache, namespace: &str, further: fn(&Evidence, &str) -> Vec<S
 }
 
 /// Diagnoses an object and those that it depends on, from symptom to cause.
-pub fn of_object(cache: &Cache, root: &Subject) -> Report {
+pub fn diagnose_object(cache: &Cache, root: &Subject) -> Report {
     if root.resource == NAMESPACES {
-        return of_namespace(cache, root.object.name());
+        return diagnose_namespace(cache, root.object.name());
     }
     let evidence = Evidence::new(cache, Listing::PerNamespace);
     let subjects = scope::follow(&evidence, root);

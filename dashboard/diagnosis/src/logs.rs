@@ -4,6 +4,7 @@
 use std::{collections::HashSet, time::Duration};
 
 use serde_json::{Value, json};
+use skiff_objects::PodFacts as _;
 
 use super::{Case, Problem, Report, Text, group_of, policies};
 use crate::{
@@ -87,9 +88,10 @@ impl<'a> Logs<'a> {
         problem.last_log_line = end["last"].as_str().map(str::to_owned);
         if let Some(advice) = end["advice"].as_str() {
             let advice = dns_setting(&problem.subject.object, advice).unwrap_or(Text::marked(advice));
-            problem.related.push(match end["clue"] == end["last"] {
-                true => advice,
-                false => Text::from(format!("The log has \"{}\". ", end.text("clue"))) + advice,
+            problem.related.push(if end["clue"] == end["last"] {
+                advice
+            } else {
+                Text::from(format!("The log has \"{}\". ", end.text("clue"))) + advice
             });
         }
     }
@@ -103,7 +105,7 @@ pub fn check_ready(case: &Case, report: &mut Report) {
         return;
     }
     let mut owners = HashSet::new();
-    let ready = case.of(&PODS).filter(|subject| {
+    let ready = case.subjects_of(&PODS).filter(|subject| {
         let pod = &*subject.object;
         pod_state(pod).0 == Tone::Good && owners.insert(group_of(pod))
     });
@@ -136,7 +138,7 @@ fn dns_setting(pod: &Value, advice: &str) -> Option<Text> {
     let setting = match pod.text("spec.dnsPolicy") {
         _ if advice != UNRESOLVED => return None,
         policy @ ("None" | "Default") => format!("its dnsPolicy is {policy}"),
-        "ClusterFirst" if pod.is("spec.hostNetwork") => {
+        "ClusterFirst" if pod.uses_host_network() => {
             "it has hostNetwork without the dnsPolicy ClusterFirstWithHostNet".into()
         }
         _ => return None,

@@ -2,13 +2,14 @@
 
 use jiff::Timestamp;
 use serde_json::Value;
+use skiff_objects::{Conditions as _, PodFacts as _, ServiceFacts as _};
 use skiff_protocol::gateway::SERVICE_ANNOTATION;
 use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 pub use skiff_protocol::selector::matches_json as selects;
 use skiff_protocol::sleep::{CONDITION, Reason, SAVED_REPLICAS};
 
 use crate::api::{PODS, Resource};
-pub use crate::json::{Object, containers, is_message, messages, plain};
+pub use crate::json::{Object, is_message, messages, plain};
 
 /// The API group of the Gateway API.
 pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
@@ -54,26 +55,13 @@ pub fn container_failure(status: &Value) -> Option<&str> {
         .filter(|reason| !matches!(*reason, "" | "ContainerCreating" | "PodInitializing"))
 }
 
-/// Returns the names of the volume claims that a pod uses, including those of its ephemeral volumes.
-pub fn claim_names(pod: &Value) -> impl Iterator<Item = String> {
-    pod.items("spec.volumes").iter().filter_map(|volume| {
-        if volume["ephemeral"].is_object() {
-            return Some(format!("{}-{}", pod.name(), volume.text("name")));
-        }
-        volume
-            .at("persistentVolumeClaim.claimName")
-            .as_str()
-            .map(str::to_owned)
-    })
-}
-
 /// Returns the pods among `pods` that use a claim.
 pub fn claim_users<'a>(
     claim: &'a Value,
     pods: impl Iterator<Item = &'a Value>,
 ) -> impl Iterator<Item = &'a Value> {
     pods.filter(|pod| {
-        pod.namespace() == claim.namespace() && claim_names(pod).any(|name| name == claim.name())
+        pod.namespace() == claim.namespace() && pod.claim_names().any(|name| name == claim.name())
     })
 }
 
@@ -97,7 +85,7 @@ pub fn pod_status(pod: &Value) -> (Tone, String) {
 /// Returns how healthy a pod is, and the reason under which a diagnosis reports it. Lists show
 /// [`pod_status`].
 pub fn pod_state(pod: &Value) -> (Tone, &str) {
-    let phase = pod.text("status.phase");
+    let phase = pod.phase();
     if pod.is_deleting() {
         (Tone::Idle, "Terminating")
     } else if phase == "Succeeded" {
@@ -106,9 +94,9 @@ pub fn pod_state(pod: &Value) -> (Tone, &str) {
         (Tone::Bad, reason)
     } else if phase == "Failed" {
         (Tone::Bad, pod.at("status.reason").as_str().unwrap_or(phase))
-    } else if let Some(condition) = pod.condition("PodScheduled", "False") {
+    } else if let Some(condition) = pod.condition_if("PodScheduled", "False") {
         (Tone::Warn, condition.at("reason").as_str().unwrap_or("Pending"))
-    } else if pod.condition("Ready", "True").is_some() {
+    } else if pod.is_ready() {
         (Tone::Good, "Running")
     } else if phase == "Running" {
         (Tone::Warn, "NotReady")
@@ -117,7 +105,7 @@ pub fn pod_state(pod: &Value) -> (Tone, &str) {
     }
 }
 
-/// When an event last happened.
+/// Returns the time at which an event last happened.
 pub fn event_time(event: &Value) -> Option<Timestamp> {
     let fields = [
         "series.lastObservedTime",
@@ -152,7 +140,7 @@ pub fn is_built_in_dns(service: &Value) -> bool {
 /// Whether a Service works only if it has endpoints. Those that skiff keeps for Gateways never have any.
 pub fn needs_endpoints(service: &Value) -> bool {
     let is_for_gateways = service.at("metadata.annotations")[SERVICE_ANNOTATION].is_string();
-    service.at("spec.type") != "ExternalName" && !is_built_in_dns(service) && !is_for_gateways
+    !service.is_external_name() && !is_built_in_dns(service) && !is_for_gateways
 }
 
 /// Counts the ready endpoints of an EndpointSlice.
@@ -172,10 +160,7 @@ pub fn service_selects(service: &Value, pod: &Value) -> bool {
 
 /// Returns the state and the message of a Service that may sleep.
 pub fn sleep_state(service: &Value) -> Option<(Reason, &str)> {
-    let condition = service
-        .items("status.conditions")
-        .iter()
-        .find(|c| c["type"] == CONDITION)?;
+    let condition = service.condition(CONDITION)?;
     Some((
         Reason::parse(condition.text("reason"))?,
         condition.text("message"),

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{Report, Subject, Verdict, of_namespace, of_object};
+use super::{Conclusion, Report, Subject, diagnose_namespace, diagnose_object};
 use crate::{
     api::{Api, Failure, NAMESPACES, Resource, url},
     cache::Cache,
@@ -69,7 +69,7 @@ pub async fn diagnose(
             kind: kind.name.clone(),
             object: Arc::new(object),
         };
-        let report = settle(cache, || of_object(cache, &root), is_unfinished).await;
+        let report = settle(cache, || diagnose_object(cache, &root), is_unfinished).await;
         return Ok(describe(report, &format!("with {}", root.title(0))));
     }
     // The namespace must exist, because a misspelt one would look healthy.
@@ -78,7 +78,7 @@ pub async fn diagnose(
     {
         return Err(missing.into());
     }
-    let report = settle(cache, || of_namespace(cache, namespace), is_unfinished).await;
+    let report = settle(cache, || diagnose_namespace(cache, namespace), is_unfinished).await;
     Ok(match namespace {
         "" => describe(report, "in any namespace"),
         _ => describe(report, &format!("in namespace {namespace}")),
@@ -122,13 +122,13 @@ async fn settle<T>(cache: &Cache, read: impl Fn() -> T, is_loading: impl Fn(&T, 
 
 fn describe(mut report: Report, scope: &str) -> Diagnosis {
     let mut lines = Vec::new();
-    lines.extend(match report.verdict() {
-        Verdict::Problems => None,
-        Verdict::Incomplete => Some(format!(
+    lines.extend(match report.conclusion() {
+        Conclusion::Problems => None,
+        Conclusion::Incomplete => Some(format!(
             "The diagnosis is incomplete. It found no problem {scope}."
         )),
-        Verdict::Warnings => Some(format!("There are warnings, but no failures {scope}.")),
-        Verdict::Healthy => Some(format!("No problems found {scope}.")),
+        Conclusion::Warnings => Some(format!("There are warnings, but no failures {scope}.")),
+        Conclusion::Healthy => Some(format!("No problems found {scope}.")),
     });
     for problem in &report.problems {
         let title = problem.subject.title(problem.others);

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use serde_json::{Value, json};
+use skiff_objects::Conditions as _;
 
 use super::{Case, Report, Subject, evidence::Evidence, is_recent, scope};
 use crate::{
@@ -73,7 +74,9 @@ fn suspect(kind: &Arc<Kind>, object: &Value) -> Option<Subject> {
 }
 
 fn failed_condition(object: &Value) -> Option<&Value> {
-    CONDITIONS.iter().find_map(|kind| object.condition(kind, "False"))
+    CONDITIONS
+        .iter()
+        .find_map(|kind| object.condition_if(kind, "False"))
 }
 
 fn has_own_check(subject: &Subject) -> bool {
@@ -125,7 +128,5 @@ fn is_known_to_work(subject: &Subject) -> bool {
     is_data
         || is_volume(&subject.resource)
         || object.is("status.readyToUse")
-        || CONDITIONS
-            .iter()
-            .any(|kind| object.condition(kind, "True").is_some())
+        || CONDITIONS.iter().any(|kind| object.has_condition(kind, "True"))
 }

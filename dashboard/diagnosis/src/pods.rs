@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use jiff::Timestamp;
 use serde_json::Value;
+use skiff_objects::{Conditions as _, ContainerFacts as _, PodFacts as _};
 use skiff_protocol::messages::FailedProbe;
 
 use super::{Case, Report, STARTUP_SECONDS, Subject, Text, advice, is_recent, logs::Logs, ports::Ports};
@@ -26,9 +27,9 @@ pub fn check(case: &Case, report: &mut Report) {
     let mut groups = HashMap::<_, usize>::new();
     let mut logs = Logs::new(case);
     let mut starting = 0;
-    for subject in case.of(&PODS) {
+    for subject in case.subjects_of(&PODS) {
         let pod = &*subject.object;
-        if let Some(pending) = pod.condition("PodResizePending", "True") {
+        if let Some(pending) = pod.condition_if("PodResizePending", "True") {
             report.add(
                 subject,
                 Tone::Warn,
@@ -39,7 +40,7 @@ pub fn check(case: &Case, report: &mut Report) {
         let fault = ports.fault(pod, &mut unused);
         let crash = container_statuses(pod).find_map(|status| Some((status, crash(case, pod, status)?)));
         // The exit code does not show that an eviction or a deadline ended the pod.
-        let was_ended = pod.at("status.phase") == "Failed" && !pod.text("status.reason").is_empty();
+        let was_ended = pod.phase() == "Failed" && !pod.text("status.reason").is_empty();
         let (tone, reason) = match (pod_state(pod), &fault) {
             ((Tone::Idle, _), _) => continue,
             _ if was_ended => (Tone::Bad, pod.text("status.reason")),
@@ -53,7 +54,7 @@ pub fn check(case: &Case, report: &mut Report) {
             (state, _) => state,
         };
         // Pods without a controller have nothing in common but a scheduling message.
-        let group = match (pod.controller(), pod.condition("PodScheduled", "False")) {
+        let group = match (pod.controller(), pod.condition_if("PodScheduled", "False")) {
             (Some(owner), _) => (owner.text("uid"), reason),
             (None, Some(condition)) => (pod.namespace(), condition.text("message")),
             (None, None) => (pod.uid(), reason),
@@ -95,9 +96,9 @@ pub fn check(case: &Case, report: &mut Report) {
             }
         }
     }
-    report
-        .notes
-        .extend(unused.filter(|_| case.root.is_some()).map(Into::into));
+    if case.root.is_some() {
+        report.notes.extend(unused.map(Into::into));
+    }
     if starting > 0 {
         report.note(format!("Still starting: {}.", format::count(starting, "pod")));
     }
@@ -185,7 +186,7 @@ fn explain_exit(case: &Case, pod: &Value, status: &Value, exit: &Value) -> (&'st
 fn running_init(pod: &Value) -> Option<&Value> {
     let is_sidecar = |status: &Value| {
         let mut specs = pod.items("spec.initContainers").iter();
-        specs.any(|spec| spec["name"] == status["name"] && spec["restartPolicy"] == "Always")
+        specs.any(|spec| spec["name"] == status["name"] && spec.is_sidecar())
     };
     let mut statuses = pod.items("status.initContainerStatuses").iter();
     statuses.find(|status| status.at("state.running").is_object() && !is_sidecar(status))
@@ -217,7 +218,7 @@ fn explain_wait(case: &Case, subject: &Subject) -> (Option<Text>, Text) {
             + remedies::message(status.text("state.waiting.reason"), message);
         return (advice::for_waiting(subject, status, message), why);
     }
-    let message = |kind| pod.condition(kind, "False")?["message"].as_str();
+    let message = |kind| pod.condition_if(kind, "False")?["message"].as_str();
     if let Some(known) = pod.at("status.message").as_str().or(message("PodScheduled")) {
         return (None, known.into());
     }
@@ -236,7 +237,7 @@ fn explain_wait(case: &Case, subject: &Subject) -> (Option<Text>, Text) {
         return (Some(remedy), remedies::message(reason, warning));
     }
     let scheduler = pod.text("spec.schedulerName");
-    if pod.text("spec.nodeName").is_empty() && !matches!(scheduler, "" | "default-scheduler") {
+    if pod.node_name().is_empty() && !matches!(scheduler, "" | "default-scheduler") {
         let why = format!("It waits for the scheduler {scheduler}, which has not looked at it.");
         return (Some(subject.remedy("UnknownScheduler")), why.into());
     }

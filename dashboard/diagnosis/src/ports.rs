@@ -8,12 +8,13 @@ use std::{
 };
 
 use serde_json::Value;
+use skiff_objects::{Conditions as _, PodFacts as _, ServiceFacts as _};
 
 use super::{Case, is_starting, scope};
 use crate::{
     api::{PODS, SERVICES, escape},
     format,
-    object::{Object as _, container_statuses, containers, pod_state},
+    object::{Object as _, container_statuses, pod_state},
 };
 
 const MAX_CLIENTS: usize = 32;
@@ -47,10 +48,10 @@ pub struct Ports {
 impl Ports {
     pub fn read(case: &Case) -> Self {
         let is_running =
-            |pod: &&Value| matches!(pod_state(pod).1, "Running" | "NotReady") && !pod.is("spec.hostNetwork");
-        let pods = Vec::from_iter(case.of(&PODS).map(|pod| &*pod.object).filter(is_running));
+            |pod: &&Value| matches!(pod_state(pod).1, "Running" | "NotReady") && !pod.uses_host_network();
+        let pods = Vec::from_iter(case.subjects_of(&PODS).map(|pod| &*pod.object).filter(is_running));
         let mut clients: HashMap<_, _> = pods.iter().map(|pod| (pod.key(), probes(pod))).collect();
-        let mut services = Vec::from_iter(case.of(&SERVICES).cloned());
+        let mut services = Vec::from_iter(case.subjects_of(&SERVICES).cloned());
         if let ([], Some(pod)) = (&*services, pods.first()) {
             services = case.evidence.find(scope::SERVICE, pod.namespace(), |_| true);
         }
@@ -64,7 +65,7 @@ impl Ports {
                     name: format!("Service {}", service.name()),
                     service: Some(service.key()),
                     ports: ports.take(MAX_PORTS).map(|port| port.int("port")).collect(),
-                    is_optional: service.at("spec.clusterIP") == "None",
+                    is_optional: service.is_headless(),
                 });
                 let mut is_cut = slice.items("ports").len() > MAX_PORTS;
                 for endpoint in slice.items("endpoints") {
@@ -86,7 +87,7 @@ impl Ports {
         let mut questions = BTreeSet::new();
         for pod in pods.iter().filter(|pod| !clients[&pod.key()].is_empty()) {
             let namespace = escape(case.evidence.widen(pod.namespace()));
-            questions.insert((pod.text("spec.nodeName"), format!("listeners/{namespace}")));
+            questions.insert((pod.node_name(), format!("listeners/{namespace}")));
         }
         Self {
             answers: case.evidence.ask_nodes("listening ports", questions),
@@ -167,9 +168,11 @@ fn advise(client: &Client, port: i64, sockets: &[SocketAddr]) -> String {
 
 /// Returns the probes that may keep a pod from being ready, or have restarted it.
 fn probes(pod: &Value) -> Vec<Rc<Client>> {
-    let is_suspect = !pod.is_ready() || container_statuses(pod).any(|status| status.int("restartCount") > 0);
+    if pod.is_ready() && container_statuses(pod).all(|status| status.int("restartCount") == 0) {
+        return Vec::new();
+    }
     let mut clients = Vec::new();
-    for container in containers(pod).filter(|_| is_suspect) {
+    for container in pod.init_and_main_containers() {
         for kind in ["startupProbe", "readinessProbe", "livenessProbe"] {
             for (_, action) in container
                 .entries(kind)

@@ -207,8 +207,9 @@ pub fn remedy(reason: &str) -> &'static str {
 
 /// Reads the message of an event or a condition. Backticks mark a command only in skiff's own messages.
 pub fn message(reason: &str, message: &str) -> Text {
-    match look_up(reason).0 == Unknown || QUOTING.contains(&reason) {
-        true => message.into(),
-        false => Text::marked(message),
+    if look_up(reason).0 == Unknown || QUOTING.contains(&reason) {
+        message.into()
+    } else {
+        Text::marked(message)
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde_json::Value;
+use skiff_objects::{Conditions as _, ServiceFacts as _};
 use skiff_protocol::{
     ingress::class::{CLASS_ANNOTATION, Class, has_controller},
     messages::ListenFailure,
@@ -85,11 +86,10 @@ fn references(case: &Case, subject: &Subject, report: &mut Report) {
         let Some(service) = services.get(namespace, rule.service) else {
             let why = format!("Service {} does not exist.", rule.service);
             let existing = Vec::from_iter(services.within(namespace).map(|other| other.name().to_owned()));
-            let template = match existing.is_empty() {
-                true => "Create Service {service} in namespace {namespace}.",
-                false => {
-                    "Create Service {service} in namespace {namespace}, or name one that exists there: {existing}."
-                }
+            let template = if existing.is_empty() {
+                "Create Service {service} in namespace {namespace}."
+            } else {
+                "Create Service {service} in namespace {namespace}, or name one that exists there: {existing}."
             };
             let problem = report.add(subject, Tone::Bad, "MissingService", why);
             problem.advise(
@@ -106,7 +106,7 @@ fn references(case: &Case, subject: &Subject, report: &mut Report) {
             .items("spec.ports")
             .iter()
             .any(|port| port["port"] == *wanted || port["name"] == *wanted);
-        if !has_port && service.at("spec.type") != "ExternalName" {
+        if !has_port && !service.is_external_name() {
             let why = format!("Service {} has no port {}.", rule.service, plain(wanted));
             let ports = Vec::from_iter(
                 service
@@ -233,7 +233,7 @@ fn errors(case: &Case, report: &mut Report) {
     }
     // The monitors of a sleeping Service get errors by design.
     let sleeping = case
-        .of(&SERVICES)
+        .subjects_of(&SERVICES)
         .filter(|service| matches!(sleep_state(&service.object), Some((Reason::Asleep, _))));
     let sleeping: BTreeSet<_> = sleeping.map(|service| service.object.key()).collect();
     for ((kind, [owner, service, host, path]), (errors, responses)) in sums {

@@ -50,10 +50,10 @@ fn collect_names(path: &Path, names: &mut BTreeSet<String>) {
             .for_each(|entry| collect_names(&entry.unwrap().path(), names));
         return;
     }
-    let text = fs::read_to_string(path)
-        .ok()
-        .filter(|_| name.ends_with(".rs"))
-        .unwrap_or_default();
+    if !name.ends_with(".rs") {
+        return;
+    }
+    let text = fs::read_to_string(path).unwrap();
     let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
     if !MARKS.iter().any(|mark| code.contains(mark))
         && !TABLES_OF_REASONS.iter().any(|file| path.ends_with(file))

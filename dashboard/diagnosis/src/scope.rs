@@ -3,13 +3,13 @@
 use std::collections::HashSet;
 
 use serde_json::Value;
+use skiff_objects::PodFacts as _;
 
 use super::{Subject, evidence::Evidence, routes};
 use crate::{
     api::SERVICES,
     object::{
-        GATEWAY_GROUP, Object as _, ROUTE_KINDS, Tone, claim_names, namespace_of, pod_state, selects,
-        service_selects,
+        GATEWAY_GROUP, Object as _, ROUTE_KINDS, Tone, namespace_of, pod_state, selects, service_selects,
     },
 };
 
@@ -64,10 +64,14 @@ pub fn is_listed(kind: (&str, &str)) -> bool {
 }
 
 pub fn everything(evidence: &Evidence, namespace: &str) -> Vec<Subject> {
-    let of_cluster = CLUSTER_KINDS.into_iter().filter(|_| namespace.is_empty());
+    let cluster_kinds = if namespace.is_empty() {
+        &CLUSTER_KINDS[..]
+    } else {
+        &[]
+    };
     // A live namespace is no subject, because its tenants may not read its events, which are in `default`.
     let own = evidence.fetch(NAMESPACE, "", namespace);
-    let kinds = listed_kinds().chain(of_cluster);
+    let kinds = listed_kinds().chain(cluster_kinds.iter().copied());
     kinds
         .flat_map(|kind| evidence.find(kind, namespace, |_| true))
         .chain(own.filter(|own| own.object.is_deleting()))
@@ -182,9 +186,8 @@ fn dependencies(
         GATEWAY => owned(SERVICE),
         AUTOSCALER => named(scale_target(object).0, namespace, scale_target(object).1),
         POD => {
-            let claims = claim_names(object).map(|name| (CLAIM, name));
-            let node =
-                (pod_state(object).0 != Tone::Good).then(|| (NODE, object.text("spec.nodeName").to_owned()));
+            let claims = object.claim_names().map(|name| (CLAIM, name));
+            let node = (pod_state(object).0 != Tone::Good).then(|| (NODE, object.node_name().into()));
             let references = claims.chain(node).filter(|(_, name)| !name.is_empty());
             references
                 .flat_map(|(kind, name)| named(kind, namespace, &name))

@@ -2,6 +2,7 @@
 //! the pool.
 
 use serde_json::Value;
+use skiff_objects::{Conditions as _, PodFacts as _, ServiceFacts as _};
 use skiff_protocol::{
     names::load_balancer::{PORTS_REFUSED, UNREACHABLE},
     sleep::Reason,
@@ -12,15 +13,14 @@ use crate::{
     api::{PODS, SERVICES},
     format,
     object::{
-        Object as _, Tone, containers, is_asleep, needs_endpoints, plain, ready_endpoints, service_selects,
-        sleep_state,
+        Object as _, Tone, is_asleep, needs_endpoints, plain, ready_endpoints, service_selects, sleep_state,
     },
 };
 
 pub fn check(case: &Case, report: &mut Report) {
-    for subject in case.of(&SERVICES) {
+    for subject in case.subjects_of(&SERVICES) {
         for kind in [UNREACHABLE, PORTS_REFUSED] {
-            if let Some(fault) = subject.object.condition(kind, "True") {
+            if let Some(fault) = subject.object.condition_if(kind, "True") {
                 report.add_reported(subject, Tone::Bad, fault.text("reason"), fault);
             }
         }
@@ -67,9 +67,12 @@ fn is_rolling_out(case: &Case, service: &Value) -> bool {
 
 fn endpoints(case: &Case, subject: &Subject, report: &mut Report) {
     let service = &*subject.object;
-    let Some(slices) = case.evidence.slices(service).filter(|_| needs_endpoints(service)) else {
+    let Some(slices) = case.evidence.slices(service) else {
         return;
     };
+    if !needs_endpoints(service) {
+        return;
+    }
     let serving = Vec::from_iter(slices.iter().filter(|slice| ready_endpoints(slice) > 0));
     let is_unresolved = |port: &&Value| {
         let mut resolved = serving.iter().flat_map(|slice| slice.items("ports"));
@@ -100,10 +103,7 @@ fn declared_ports(case: &Case, service: &Value) -> Vec<String> {
     let pod = pods
         .within(service.namespace())
         .find(|pod| service_selects(service, pod));
-    let ports = pod
-        .into_iter()
-        .flat_map(|pod| containers(pod))
-        .flat_map(|container| container.items("ports"));
+    let ports = pod.into_iter().flat_map(|pod| pod.pod_ports());
     ports
         .map(|port| plain(port.get("name").unwrap_or(&port["containerPort"])))
         .collect()
@@ -113,13 +113,14 @@ fn declared_ports(case: &Case, service: &Value) -> Vec<String> {
 fn wrong_protocol(case: &Case, service: &Value) -> Option<String> {
     let ports = service.items("spec.ports");
     let namespace = service.namespace();
-    let first = ports
-        .first()
-        .filter(|_| ports.iter().all(|port| port["protocol"] == "UDP"))?;
+    if ports.iter().any(|port| port["protocol"] != "UDP") {
+        return None;
+    }
+    let first = ports.first()?;
     let pods = case.evidence.list(&PODS, namespace)?;
     let pod = pods.within(namespace).find(|pod| service_selects(service, pod))?;
     let declares = |port: &Value, protocol: &str| {
-        let mut declared = containers(pod).flat_map(|container| container.items("ports"));
+        let mut declared = pod.pod_ports();
         declared.any(|own| own["containerPort"] == port["targetPort"] && own["protocol"] == protocol)
     };
     let is_wrong = ports
@@ -163,9 +164,7 @@ fn explain(case: &Case, subject: &Subject) -> Option<(String, Text)> {
         .all(|workload| workload.object.at("spec.replicas") == 0);
     Some(match (workloads.first(), pods.first()) {
         // This is the headless Service of a StatefulSet that sleeps behind another Service.
-        (Some(workload), _)
-            if is_stopped && is_asleep(&workload.object) && service.at("spec.clusterIP") == "None" =>
-        {
+        (Some(workload), _) if is_stopped && is_asleep(&workload.object) && service.is_headless() => {
             return None;
         }
         (Some(workload), _) if is_stopped => (

@@ -52,9 +52,10 @@ pub(super) async fn diagnose_target(
     }
     // Only the tests of policies have answers for these kinds.
     let has_policies = answers["networkpolicies"].is_array();
-    let [networking, gateway_api]: [&[&str]; 2] = match has_policies {
-        true => [&["NetworkPolicy", "Ingress"], &["HTTPRoute"]],
-        false => [&[], &["Gateway"]],
+    let [networking, gateway_api]: [&[&str]; 2] = if has_policies {
+        [&["NetworkPolicy", "Ingress"], &["HTTPRoute"]]
+    } else {
+        [&[], &["Gateway"]]
     };
     answers["apis"] = json!([
         group("networking.k8s.io", "v1", networking),

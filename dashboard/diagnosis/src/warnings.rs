@@ -7,6 +7,7 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
+use skiff_objects::{Conditions as _, ServiceFacts as _};
 use skiff_protocol::events::LASTS_UNTIL;
 
 use super::{Case, MAX_MESSAGE_CHARS, Problem, Report, Subject, Text, group_of, is_recent, scope, workloads};
@@ -86,9 +87,10 @@ pub fn check(case: &Case, report: &mut Report) {
                 (Some(Presentation::Note), _) => None,
             };
             // A limit of the node is the same for all its pods.
-            let key = match is_of_node(&reason) {
-                true => ("", reason, String::new()),
-                false => (group, reason, message.to_owned()),
+            let key = if is_of_node(&reason) {
+                ("", reason, String::new())
+            } else {
+                (group, reason, message.to_owned())
             };
             if host.is_some_and(|index| attach(&mut report.problems[index], &event)) {
                 listed.insert(key);
@@ -217,7 +219,7 @@ fn showing(subject: &Subject, event: &Value, has_problem: bool) -> Option<Presen
             problem
         }),
         WarningLifetime::Unchanged if is_unchanged => Some(problem),
-        // After a change the fault may be gone, and an older agent does not follow its faults.
+        // After a change the fault may be gone, and an agent of 0.5.0 does not follow all its faults.
         WarningLifetime::Unchanged | WarningLifetime::Followed(_) | WarningLifetime::Unknown => {
             Some(Presentation::Note)
         }
@@ -235,7 +237,7 @@ fn is_unhealthy(subject: &Subject, event: &Value) -> bool {
         "PersistentVolume" => object.at("status.phase") == "Failed",
         "CronJob" => object.time("status.lastScheduleTime") < event_time(event),
         "ReplicaSet" | "ReplicationController" => {
-            object.controller().is_none() && object.condition("ReplicaFailure", "True").is_some()
+            object.controller().is_none() && object.has_condition("ReplicaFailure", "True")
         }
         "VolumeSnapshot" => !object.is("status.readyToUse"),
         _ => workloads::lacks_pods(subject),
@@ -243,7 +245,7 @@ fn is_unhealthy(subject: &Subject, event: &Value) -> bool {
 }
 
 fn lacks_address(service: &Value) -> bool {
-    service.at("spec.type") == "LoadBalancer" && service.items("status.loadBalancer.ingress").is_empty()
+    service.is_load_balancer() && service.items("status.loadBalancer.ingress").is_empty()
 }
 
 /// Reports a load balancer that has no address, although no warning says why.

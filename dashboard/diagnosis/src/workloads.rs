@@ -1,6 +1,7 @@
 //! Checks for the failures that controllers report about their objects.
 
 use serde_json::Value;
+use skiff_objects::Conditions as _;
 
 use super::{Case, Report, Subject, Text, scope};
 use crate::{
@@ -23,7 +24,7 @@ pub fn check(case: &Case, report: &mut Report) {
                 (Tone::Bad, &[("ReplicaFailure", "True"), ("Progressing", "False")])
             }
             scope::API_SERVICE => {
-                if let Some(found) = object.condition("Available", "False") {
+                if let Some(found) = object.condition_if("Available", "False") {
                     report.add(subject, Tone::Bad, "APIUnavailable", found.text("message"));
                 }
                 continue;
@@ -37,7 +38,7 @@ pub fn check(case: &Case, report: &mut Report) {
         };
         for found in conditions
             .iter()
-            .filter_map(|(kind, status)| object.condition(kind, status))
+            .filter_map(|(kind, status)| object.condition_if(kind, status))
         {
             // An autoscaler is paused on purpose while its target is scaled to zero.
             if found["reason"] != "ScalingDisabled" && !target_sleeps(case, object) {

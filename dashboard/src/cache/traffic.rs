@@ -4,6 +4,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use serde_json::Value;
 use skiff_diagnosis::cache::{Cache, Feed};
+use skiff_objects::Conditions as _;
 use tokio::time::Instant;
 
 use crate::{
@@ -46,18 +47,16 @@ pub enum Flow {
 }
 
 impl Flow {
-    pub fn of_rule(ingress: &Value, rule: &IngressRule) -> Self {
+    pub fn from_rule(ingress: &Value, rule: &IngressRule) -> Self {
         let service = format!("{}/{}", ingress.namespace(), rule.service);
         let is_canary = ingress["metadata"]["annotations"]["nginx.ingress.kubernetes.io/canary"] == "true";
         let matcher = [rule.host, rule.path, rule.path_type];
-        match rule.path_type {
-            "" => Self::Fallback {
-                ingress: ingress.key(),
-                service,
-            },
-            _ if is_canary => Self::route(String::new(), service, matcher),
-            _ => Self::route(ingress.key(), service, matcher),
+        if rule.is_default() {
+            let ingress = ingress.key();
+            return Self::Fallback { ingress, service };
         }
+        let owner = if is_canary { String::new() } else { ingress.key() };
+        Self::route(owner, service, matcher)
     }
 
     /// Nodes report a prefix without its trailing slash, and an empty path as `/`.
@@ -250,7 +249,7 @@ mod tests {
         let routes = kinds.map(|(kind, path, requests)| json!({"ingress": "n/i", "service": "n/web", "path": path, "pathType": kind, "requests": requests}));
         let flows = counters(&Value::Null, &json!({"routes": routes}));
         let counts =
-            crate::object::ingress_rules(&ingress).map(|rule| flows[&Flow::of_rule(&ingress, &rule)].count);
+            crate::object::ingress_rules(&ingress).map(|rule| flows[&Flow::from_rule(&ingress, &rule)].count);
         assert_eq!(Vec::from_iter(counts), [1.0, 2.0, 4.0]);
     }
 }

@@ -95,7 +95,9 @@ pub(super) fn encode_string_data(object: &mut Value) {
         return;
     }
     for (key, value) in object.clone().entries("stringData") {
-        if let Some(text) = value.as_str().filter(|_| !is_placeholder(value)) {
+        if let Some(text) = value.as_str()
+            && !is_placeholder(value)
+        {
             object["data"][key] = BASE64_STANDARD.encode(text).into();
         }
     }

@@ -180,7 +180,7 @@ fn row(screen: &vt100::Screen, index: u16, cursor: Option<(u16, u16)>) -> Row {
     let cells = (0..MAX_COLUMNS).map_while(|column| Some((column, screen.cell(index, column)?)));
     for (column, cell) in cells.filter(|(_, cell)| !cell.is_wide_continuation()) {
         let text = if cell.has_contents() { cell.contents() } else { " " };
-        let mut style = Style::of(cell);
+        let mut style = Style::from_cell(cell);
         if cursor == Some((index, column)) {
             style.classes.push("cursor");
         }

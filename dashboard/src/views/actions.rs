@@ -2,6 +2,7 @@
 
 use maud::{Html, html};
 use serde_json::Value;
+use skiff_objects::NodeFacts as _;
 use skiff_protocol::sleep::SAVED_REPLICAS;
 
 use super::{Context, containers, workload::Workload};
@@ -99,7 +100,7 @@ pub fn buttons(
             @else { (button("Suspend", "No more Jobs are scheduled. Running ones continue.")) }
         }
         @if *resource == NODES && may_patch {
-            @if object.is("spec.unschedulable") { (button("Uncordon", "New pods can be scheduled on it again.")) }
+            @if object.is_cordoned() { (button("Uncordon", "New pods can be scheduled on it again.")) }
             @else { (button("Cordon", "No new pods are scheduled on it. Its pods keep running.")) }
             @if may_evict() { (button("Drain", "")) }
         }

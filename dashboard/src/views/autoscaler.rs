@@ -84,7 +84,7 @@ pub fn find<'a>(autoscalers: &'a Collection, namespace: &str, kind: &str, name: 
 }
 
 /// Finds the autoscaler of a pod's controller, or of the Deployment above that.
-pub fn of_pod<'a>(autoscalers: &'a Collection, pod: &Value) -> Option<&'a Value> {
+pub fn for_pod<'a>(autoscalers: &'a Collection, pod: &Value) -> Option<&'a Value> {
     let owner = pod.controller()?;
     let kind = owner.text("kind");
     let name = owner.text("name");

@@ -5,6 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use maud::{Html, html};
 use serde_json::Value;
+use skiff_objects::Conditions as _;
 use skiff_volume_plan::{
     inventory::{Inventory, Sight},
     summary::{Summary, age, claim_status},

@@ -4,6 +4,7 @@ use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use maud::{Html, html};
 use serde_json::{Value, json};
+use skiff_objects::PodFacts as _;
 
 use super::{Context, widgets, workload::Workload};
 use crate::{
@@ -31,7 +32,7 @@ pub fn pods(cx: &Context, object: &Value, workload: Option<Workload>) -> Result<
         .collect();
     pods.sort_by_cached_key(|pod| {
         (
-            pod.at("status.phase") != "Running",
+            pod.phase() != "Running",
             pod.is_deleting(),
             Reverse(pod.time("metadata.creationTimestamp")),
         )

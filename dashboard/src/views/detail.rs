@@ -6,6 +6,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use maud::{Html, html};
 use serde_json::Value;
 use skiff_diagnosis::Subject;
+use skiff_objects::PodFacts as _;
 use skiff_protocol::volume::{REQUEST, STATUS};
 
 use super::{
@@ -79,13 +80,13 @@ pub fn page(cx: &Context, target: &Target) -> Html {
         kind: kind.into(),
         object,
     };
-    let report = cx.track_report(skiff_diagnosis::of_object(&cx.cache.cluster, &subject));
+    let report = cx.track_report(skiff_diagnosis::diagnose_object(&cx.cache.cluster, &subject));
     let mut shown = Value::clone(&subject.object);
     for message in messages(&mut shown) {
         *message = cx.filtered(message, &subject.object);
     }
     let object = &shown;
-    let workload = Workload::of(resource, object);
+    let workload = Workload::new(resource, object);
     let state = match workload {
         Some(workload) => Some(workload.state()),
         None if *resource == PODS => Some(pod_status(object)),
@@ -126,7 +127,7 @@ pub fn page(cx: &Context, target: &Target) -> Html {
             "logs" => (logs(cx, object, workload)),
             "events" => section.card { (event_table(cx, object, workload)) },
             "yaml" => section.card { (yaml(discovery.data.text("groupVersion"), kind, object)) },
-            _ => { (problems::of_object(cx, &report)) (summary(cx, target, object, workload)) }
+            _ => { (problems::for_object(cx, &report)) (summary(cx, target, object, workload)) }
         }
     }
 }
@@ -191,7 +192,7 @@ fn node(cx: &Context, node: &Value) -> (Html, Html) {
     };
     let sections = html! {
         (chart::usage(&cx.usage(&NODE_METRICS, ""), |series, _| series == key))
-        (card("Pods", pod::table(cx, &pods, namespace, |pod| pod.at("spec.nodeName") == node.name())))
+        (card("Pods", pod::table(cx, &pods, namespace, |pod| pod.node_name() == node.name())))
     };
     (facts, sections)
 }
@@ -222,7 +223,7 @@ fn ingress(cx: &Context, ingress: &Value) -> (Html, Html) {
         @for tls in ingress.items("spec.tls") { (fact("TLS Secret", cx.link(&SECRETS, ingress.namespace(), tls.text("secretName")))) }
     };
     let traffic = cx.track(cx.cache.traffic());
-    let measure = |rule: &IngressRule| traffic.data.flows.get(&Flow::of_rule(ingress, rule));
+    let measure = |rule: &IngressRule| traffic.data.flows.get(&Flow::from_rule(ingress, rule));
     let p99 = |rule: &IngressRule| measure(rule)?.p99_micros;
     let requests = |rule: &IngressRule| html! { @if let Some(measure) = measure(rule) { (widgets::rates(measure, "req")) } @else { "–" } };
     let rules = Vec::from_iter(ingress_rules(ingress));
@@ -314,7 +315,7 @@ pub fn chosen_logs(cache: &Cache, route: &Route) -> Vec<(Source, Run)> {
         return Vec::new();
     };
     let pods =
-        read(cx, target).and_then(|object| containers::pods(cx, &object, Workload::of(resource, &object)));
+        read(cx, target).and_then(|object| containers::pods(cx, &object, Workload::new(resource, &object)));
     // If the pods cannot be read, there is no log to follow.
     containers::chosen_logs(cx, &pods.unwrap_or_default()).0
 }

@@ -18,7 +18,10 @@ pub struct Faults {
 
 impl Faults {
     pub fn read(cx: &Context) -> Self {
-        let report = cx.track_report(skiff_diagnosis::of_watched_kinds(&cx.cache.cluster, cx.namespace));
+        let report = cx.track_report(skiff_diagnosis::diagnose_watched_kinds(
+            &cx.cache.cluster,
+            cx.namespace,
+        ));
         let mut by_uid = HashMap::new();
         let mut by_service = HashMap::new();
         for problem in &report.problems {
@@ -38,11 +41,11 @@ impl Faults {
         Self { by_uid, by_service }
     }
 
-    pub fn of_uid(&self, uid: &str) -> Option<String> {
+    pub fn for_uid(&self, uid: &str) -> Option<String> {
         self.by_uid.get(uid).cloned()
     }
 
-    pub fn of_service(&self, key: &str) -> Option<String> {
+    pub fn for_service(&self, key: &str) -> Option<String> {
         self.by_service.get(key).cloned()
     }
 }

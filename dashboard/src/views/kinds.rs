@@ -64,7 +64,7 @@ pub fn list(cx: &Context, resource: &Resource) -> Html {
     let whole = open::has_links(resource).then(|| cx.list(resource).data);
     let whole = |row: &Value| whole.as_ref()?.get(row.namespace(), row.name());
     let states = (*resource == SERVICES).then(|| service::States::read(cx));
-    let state = |row: &Value| states.as_ref()?.of(whole(row)?);
+    let state = |row: &Value| states.as_ref()?.state(whole(row)?);
     let state_key = |row: &Value| {
         state(row)
             .map(|(tone, text)| (tone as i64, text))

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use maud::{Html, html};
 use serde_json::Value;
+use skiff_objects::{Conditions as _, NodeFacts as _, PodFacts as _};
 
 use super::{
     Context,
@@ -29,7 +30,7 @@ pub fn page(cx: &Context) -> Html {
 }
 
 pub fn state(node: &Value) -> (Tone, String) {
-    let tone = match (node.is_ready(), node.is("spec.unschedulable")) {
+    let tone = match (node.is_ready(), node.is_cordoned()) {
         (false, _) => Tone::Bad,
         (true, true) => Tone::Warn,
         (true, false) => Tone::Good,
@@ -42,12 +43,8 @@ pub fn table(cx: &Context, rows: Vec<&Value>) -> Html {
     let pods = cx.list_in(&PODS, "", "");
     let usage = cx.usage(&NODE_METRICS, "");
     let mut pod_counts = HashMap::<&str, usize>::new();
-    for pod in pods
-        .data
-        .iter()
-        .filter(|pod| !matches!(pod.text("status.phase"), "Succeeded" | "Failed"))
-    {
-        *pod_counts.entry(pod.text("spec.nodeName")).or_default() += 1;
+    for pod in pods.data.iter().filter(|pod| !pod.has_ended()) {
+        *pod_counts.entry(pod.node_name()).or_default() += 1;
     }
     let cell = |node: &Value, resource: &str, used: Option<f64>, format: fn(f64) -> String| {
         let capacity = node.at("status.allocatable").quantity(resource);

@@ -4,13 +4,14 @@ use std::net::{IpAddr, SocketAddr};
 
 use maud::{Html, html};
 use serde_json::Value;
+use skiff_objects::{Conditions as _, NodeFacts as _};
 use skiff_protocol::names::ingress::LISTENERS;
 use url::{Host, Url};
 
 use super::{Context, SLOW_POLL};
 use crate::{
     api::{INGRESSES, NODES, Resource, SERVICES},
-    object::{GATEWAY_GROUP, IngressRule, Object as _, covers, ingress_rules, namespace_of, plain},
+    object::{GATEWAY_GROUP, IngressRule, Object as _, covers, ingress_rules, namespace_of},
 };
 
 const MAX_LINKS: usize = 8;
@@ -19,7 +20,8 @@ const MAX_LINKS: usize = 8;
 fn build(scheme: &str, host: &str, port: i64, path: &str) -> Option<Url> {
     let host = match host.parse() {
         Ok(ip) => Host::Ipv6(ip),
-        Err(_) => Host::parse(host).ok().filter(|_| !host.contains('*'))?,
+        Err(_) if host.contains('*') => return None,
+        Err(_) => Host::parse(host).ok()?,
     };
     let mut url = Url::parse(&format!("{scheme}://{host}:{port}")).ok()?;
     // If the path is a regular expression, only its literal prefix is used.
@@ -39,16 +41,16 @@ pub fn has_links(resource: &Resource) -> bool {
 pub fn links(cx: &Context, resource: &Resource, object: &Value) -> Html {
     let mut urls = match &*resource.plural {
         _ if !has_links(resource) => Vec::new(),
-        "services" => of_service(cx, object),
+        "services" => service_urls(cx, object),
         "ingresses" => ingress_rules(object)
-            .filter_map(|rule| of_rule(cx, object, &rule))
+            .filter_map(|rule| rule_url(cx, object, &rule))
             .take(MAX_LINKS)
             .collect(),
         _ => object
             .items("spec.rules")
             .iter()
             .take(MAX_LINKS)
-            .filter_map(|rule| of_route(cx, object, rule))
+            .filter_map(|rule| route_url(cx, object, rule))
             .collect(),
     };
     urls.dedup();
@@ -60,14 +62,16 @@ fn balancer_host(object: &Value) -> Option<&str> {
     point["ip"].as_str().or(point["hostname"].as_str())
 }
 
-pub fn of_service(cx: &Context, service: &Value) -> Vec<Url> {
+pub fn service_urls(cx: &Context, service: &Value) -> Vec<Url> {
     let of_port = |port: &Value| {
         let is_tls = [port.text("name"), port.text("appProtocol")]
             .iter()
             .any(|name| name.contains("https"))
             || port.int("port") % 1000 == 443;
         let scheme = if is_tls { "https" } else { "http" };
-        if let Some(host) = balancer_host(service).filter(|_| cx.cache.forwarded.is_none()) {
+        if cx.cache.forwarded.is_none()
+            && let Some(host) = balancer_host(service)
+        {
             return build(scheme, host, port.int("port"), "");
         }
         let number = port["nodePort"].as_i64()?;
@@ -90,19 +94,17 @@ fn node_port_host(cx: &Context) -> Option<String> {
         &format!("{}/proxy/configz", NODES.object("", node.name())),
         SLOW_POLL,
     );
-    let mut narrowed = settings.data.items("skiff.nodePortAddresses").iter().map(plain);
-    let of_type = |kind| {
-        Some(plain(
-            &node
-                .items("status.addresses")
-                .iter()
-                .find(|address| address["type"] == kind)?["address"],
-        ))
-    };
-    let host = narrowed.find(|ip| ip.parse().is_ok_and(|ip: IpAddr| !ip.is_unspecified()));
-    host.or(of_type("ExternalIP"))
-        .or(of_type("InternalIP"))
-        .filter(|_| !settings.is_loading())
+    if settings.is_loading() {
+        return None;
+    }
+    let narrowed = settings.data.items("skiff.nodePortAddresses").iter();
+    let narrowed = narrowed
+        .filter_map(Value::as_str)
+        .filter(|ip| ip.parse().is_ok_and(|ip: IpAddr| !ip.is_unspecified()));
+    let mut hosts = narrowed
+        .chain(node.node_addresses("ExternalIP"))
+        .chain(node.node_addresses("InternalIP"));
+    hosts.next().map(str::to_owned)
 }
 
 /// Returns the host name of a rule, or for a rule without one the address at which this machine reaches it.
@@ -114,7 +116,7 @@ fn host(cx: &Context, name: &str, address: &str) -> String {
     }
 }
 
-pub fn of_rule(cx: &Context, ingress: &Value, rule: &IngressRule) -> Option<Url> {
+pub fn rule_url(cx: &Context, ingress: &Value, rule: &IngressRule) -> Option<Url> {
     let address = balancer_host(ingress)?;
     // A default backend serves only the hosts of its Ingress's rules, if there are any.
     let hosts = ingress.items("spec.rules").iter().map(|rule| rule.text("host"));
@@ -136,9 +138,10 @@ pub fn of_rule(cx: &Context, ingress: &Value, rule: &IngressRule) -> Option<Url>
     );
     // The status does not say which port has TLS. The nodes' annotations do; without them, the higher port is
     // assumed.
-    let (scheme, guess) = match is_tls {
-        true => ("https", ports.iter().max().unwrap_or(&443)),
-        false => ("http", ports.iter().min().unwrap_or(&80)),
+    let (scheme, guess) = if is_tls {
+        ("https", ports.iter().max().unwrap_or(&443))
+    } else {
+        ("http", ports.iter().min().unwrap_or(&80))
     };
     let of_node = |node: &Value| {
         let listeners: Value = node.at("metadata.annotations")[LISTENERS]
@@ -159,7 +162,7 @@ pub fn of_rule(cx: &Context, ingress: &Value, rule: &IngressRule) -> Option<Url>
 }
 
 /// Returns the URL of an HTTPRoute's rule on the first Gateway that accepted it. HTTPS is preferred.
-pub fn of_route(cx: &Context, route: &Value, rule: &Value) -> Option<Url> {
+pub fn route_url(cx: &Context, route: &Value, rule: &Value) -> Option<Url> {
     let is_accepted = |parent: &&Value| {
         parent
             .items("conditions")

@@ -2,7 +2,8 @@
 
 use maud::{Html, html};
 use serde_json::Value;
-use skiff_diagnosis::{Problem, Verdict};
+use skiff_diagnosis::{Conclusion, Problem};
+use skiff_objects::Conditions as _;
 
 use super::{
     Context, FAST_POLL, chart, node, problems,
@@ -20,7 +21,10 @@ pub fn page(cx: &Context) -> Html {
     let nodes = cx.nodes();
     let pods = &cx.list(&PODS);
     let deployments = &cx.list(&api::DEPLOYMENTS);
-    let report = cx.track_report(skiff_diagnosis::of_namespace(&cx.cache.cluster, cx.namespace));
+    let report = cx.track_report(skiff_diagnosis::diagnose_namespace(
+        &cx.cache.cluster,
+        cx.namespace,
+    ));
     let problems = &report.problems;
     let node_usage = (cx.namespace.is_empty() && !nodes.is_forbidden()).then(|| cx.usage(&NODE_METRICS, ""));
     let usage = node_usage.unwrap_or_else(|| cx.usage(&POD_METRICS, cx.namespace));
@@ -47,8 +51,8 @@ pub fn page(cx: &Context) -> Html {
             @if !problems.is_empty() { (problem_list(cx, problems)) }
             @else if let Some(state) = widgets::unavailable(pods) { (state) }
             @else if report.is_loading() { (widgets::loading()) }
-            @else if report.verdict() == Verdict::Incomplete { p.fine { (badge((Tone::Idle, "Incomplete"))) "No problem was found in what could be checked." } }
-            @else if report.verdict() == Verdict::Warnings { p.fine { (badge((Tone::Warn, "Warnings"))) "There are warnings, but no failures." } }
+            @else if report.conclusion() == Conclusion::Incomplete { p.fine { (badge((Tone::Idle, "Incomplete"))) "No problem was found in what could be checked." } }
+            @else if report.conclusion() == Conclusion::Warnings { p.fine { (badge((Tone::Warn, "Warnings"))) "There are warnings, but no failures." } }
             @else { p.fine { (badge((Tone::Good, "Healthy"))) "No problems found." } }
             (problems::remarks(cx, &report))
         }

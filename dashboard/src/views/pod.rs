@@ -2,6 +2,7 @@
 
 use maud::{Html, html};
 use serde_json::Value;
+use skiff_objects::PodFacts as _;
 
 use super::{
     Context, chart,
@@ -12,9 +13,7 @@ use crate::{
     api::{CLAIMS, CONFIG_MAPS, NODES, POD_METRICS, PODS, SECRETS},
     cache::{Collection, Snapshot},
     format,
-    object::{
-        Object as _, Tone, container_failure, container_statuses, containers, plain, pod_status, printed,
-    },
+    object::{Object as _, Tone, container_failure, container_statuses, plain, pod_status, printed},
 };
 
 pub fn page(cx: &Context) -> Html {
@@ -41,7 +40,7 @@ pub fn table(
         return state;
     }
     let usage = cx.usage(&POD_METRICS, namespace);
-    let matches = |pod: &Value| cx.finds(pod, || vec![pod_status(pod).1, pod.text("spec.nodeName").into()]);
+    let matches = |pod: &Value| cx.finds(pod, || vec![pod_status(pod).1, pod.node_name().into()]);
     let rows = pods
         .data
         .iter()
@@ -71,8 +70,8 @@ pub fn table(
         })
         .column(
             "Node",
-            |pod| (0, pod.text("spec.nodeName").to_owned()),
-            |pod| cx.link(&NODES, "", pod.text("spec.nodeName")),
+            |pod| (0, pod.node_name().to_owned()),
+            |pod| cx.link(&NODES, "", pod.node_name()),
         )
         .age()
         .render(rows, "pods")
@@ -80,7 +79,7 @@ pub fn table(
 
 pub fn facts(cx: &Context, pod: &Value) -> Html {
     html! {
-        (fact("Node", cx.link(&NODES, "", pod.text("spec.nodeName"))))
+        (fact("Node", cx.link(&NODES, "", pod.node_name())))
         (fact("IP", pod.text("status.podIP")))
         (fact("Service account", pod.text("spec.serviceAccountName")))
         (fact("QoS class", pod.text("status.qosClass")))
@@ -121,8 +120,8 @@ pub fn sections(cx: &Context, pod: &Value) -> Html {
         })
         .text("Limits", |container| amounts(container.at("resources.limits")));
     html! {
-        @if pod.at("status.phase") == "Running" { (chart::usage(&cx.usage(&POD_METRICS, pod.namespace()), |series, _| series == key)) }
-        (card("Containers", table.render(containers(pod).collect(), "containers")))
+        @if pod.phase() == "Running" { (chart::usage(&cx.usage(&POD_METRICS, pod.namespace()), |series, _| series == key)) }
+        (card("Containers", table.render(pod.init_and_main_containers().collect(), "containers")))
         (volumes(cx, pod.namespace(), pod, &[]))
     }
 }
@@ -144,7 +143,9 @@ pub fn volumes(cx: &Context, namespace: &str, pod: &Value, claim_templates: &[Va
         return html! {};
     }
     let mounts = |name: &str| {
-        let mounts = containers(pod).flat_map(|container| container.items("volumeMounts"));
+        let mounts = pod
+            .init_and_main_containers()
+            .flat_map(|container| container.items("volumeMounts"));
         html! { @for mount in mounts.filter(|mount| mount["name"] == name) { code.chip { (mount.text("mountPath")) } } }
     };
     let source = |kind: &str, source: &Value| match kind {

@@ -12,7 +12,7 @@ use crate::object::Object as _;
 const MAX_PROBLEMS: usize = 20;
 
 /// Returns the card for an object's page, or only the remarks if nothing is wrong.
-pub fn of_object(cx: &Context, report: &Report) -> Html {
+pub fn for_object(cx: &Context, report: &Report) -> Html {
     html! { @if report.problems.is_empty() { div.remarks { (remarks(cx, report)) } } @else {
         section.card #problems {
             h2 { "What is wrong" }

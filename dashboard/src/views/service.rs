@@ -44,14 +44,16 @@ impl States {
     }
 
     /// Returns a Service's state, or `None` if it has neither a fault nor endpoints to count.
-    pub fn of(&self, service: &Value) -> Option<(Tone, String)> {
+    pub fn state(&self, service: &Value) -> Option<(Tone, String)> {
         if let Some((tone, state)) = sleep(service) {
             return Some((tone, state.into()));
         }
         let key = (service.key(), service.at("spec.ipFamilies")[0] == "IPv6");
-        let ready = self.ready.as_ref().filter(|_| needs_endpoints(service));
-        let ready = ready.map(|ready| ready.get(&key).copied().unwrap_or_default());
-        match (ready, self.faults.of_service(&key.0)) {
+        let ready = match &self.ready {
+            Some(ready) if needs_endpoints(service) => Some(ready.get(&key).copied().unwrap_or_default()),
+            _ => None,
+        };
+        match (ready, self.faults.for_service(&key.0)) {
             (Some(0), _) => Some((Tone::Bad, "No ready endpoints".into())),
             (_, Some(reason)) => Some((Tone::Bad, reason)),
             (Some(count), None) => Some((Tone::Good, format!("{count} ready"))),

@@ -1,8 +1,9 @@
-//! Workloads: rollout progress and revisions.
+//! Workloads: their list, and the progress of a rollout.
 
 use jiff::Timestamp;
 use maud::{Html, html};
 use serde_json::Value;
+use skiff_objects::Conditions as _;
 use skiff_resources::kinds::cron_job::Schedule;
 
 use super::{
@@ -59,7 +60,7 @@ struct Replicas {
 }
 
 impl<'a> Workload<'a> {
-    pub fn of(resource: &'a Resource, object: &'a Value) -> Option<Self> {
+    pub fn new(resource: &'a Resource, object: &'a Value) -> Option<Self> {
         let kind = kind(resource)?;
         Some(Self {
             kind,
@@ -116,7 +117,7 @@ impl<'a> Workload<'a> {
     fn derived_state(self) -> (Tone, &'static str) {
         let object = self.object;
         let replicas = self.replicas();
-        let holds = |condition| object.condition(condition, "True").is_some();
+        let holds = |condition| object.has_condition(condition, "True");
         match self.kind {
             _ if object.is_deleting() => (Tone::Idle, "Terminating"),
             _ if is_asleep(object) => (Tone::Idle, "Asleep"),
@@ -124,7 +125,7 @@ impl<'a> Workload<'a> {
             Kind::CronJob if object.items("status.active").is_empty() => (Tone::Idle, "Scheduled"),
             Kind::CronJob => (Tone::Good, "Running"),
             _ if object.is("spec.paused") => (Tone::Idle, "Paused"),
-            _ if holds("ReplicaFailure") || object.condition("Progressing", "False").is_some() => {
+            _ if holds("ReplicaFailure") || object.has_condition("Progressing", "False") => {
                 (Tone::Bad, "Stalled")
             }
             _ if replicas.updated < replicas.existing => (Tone::Warn, "Rolling out"),
@@ -155,10 +156,11 @@ impl<'a> Workload<'a> {
         let now = Timestamp::now();
         let last = job.time("status.lastScheduleTime");
         let since = last.or(job.time("metadata.creationTimestamp")).unwrap_or(now);
-        let schedule = Schedule::new(job.text("spec.schedule"), job.at("spec.timeZone").as_str(), since).ok();
-        let next = schedule
-            .filter(|_| !job.is("spec.suspend"))
-            .and_then(|schedule| schedule.next_after(now));
+        let schedule = Schedule::new(job.text("spec.schedule"), job.at("spec.timeZone").as_str(), since);
+        let next = match schedule {
+            Ok(schedule) if !job.is("spec.suspend") => schedule.next_after(now),
+            _ => None,
+        };
         html! { div.muted {
             @if let Some(time) = last { span title=(time) { "Last run " (format::age(last)) " ago" } } @else { "No run yet" }
             @if let Some(time) = next { span title=(time) { ", next in " (format::span(time.as_second() - now.as_second())) } }
@@ -300,7 +302,11 @@ pub fn page(cx: &Context) -> Html {
             scaling,
         )
         .age();
-    let state = widgets::unavailable(&feeds[0].2).filter(|_| rows.is_empty());
+    let state = if rows.is_empty() {
+        widgets::unavailable(&feeds[0].2)
+    } else {
+        None
+    };
     html! {
         (widgets::heading("Workloads", "Deployments, StatefulSets, DaemonSets, Jobs and CronJobs"))
         section.card {

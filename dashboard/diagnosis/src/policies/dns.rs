@@ -3,6 +3,7 @@
 use std::{collections::HashSet, net::IpAddr};
 
 use serde_json::{Value, json};
+use skiff_objects::PodFacts as _;
 use skiff_protocol::names::cluster_dns::{self, LABEL, PORT, PORTS};
 use skiff_resources::network_policy::{End, Scope, allows_dns};
 
@@ -18,7 +19,7 @@ use crate::{
 /// Adds the obstacle to the problems of pods. For a healthy pod it is only a note, because a pod may need no
 /// names.
 pub fn check(case: &Case, report: &mut Report) {
-    if case.of(&PODS).next().is_none() {
+    if case.subjects_of(&PODS).next().is_none() {
         return;
     }
     let (key, value) = LABEL;
@@ -30,11 +31,11 @@ pub fn check(case: &Case, report: &mut Report) {
         });
     let mut groups = HashSet::new();
     let mut noted = HashSet::new();
-    for subject in case.of(&PODS) {
+    for subject in case.subjects_of(&PODS) {
         let pod = &*subject.object;
-        let asks_cluster_dns = !pod.is("spec.hostNetwork")
+        let asks_cluster_dns = !pod.uses_host_network()
             && !matches!(pod.text("spec.dnsPolicy"), "Default" | "None")
-            && pod.text("status.phase") != "Succeeded"
+            && pod.phase() != "Succeeded"
             && pod.at("status.podIP").is_string();
         if !asks_cluster_dns || !groups.insert(group_of(pod)) {
             continue;
@@ -62,9 +63,10 @@ fn obstacle(case: &Case, pod: &Value, of_resolver: &[Subject]) -> Option<(String
         return None;
     }
     let namespace = |name: &str, judges: &[Subject]| {
-        let stored = match has_peer(judges, "namespaceSelector") {
-            true => case.evidence.fetch(NAMESPACE, "", name),
-            false => None,
+        let stored = if has_peer(judges, "namespaceSelector") {
+            case.evidence.fetch(NAMESPACE, "", name)
+        } else {
+            None
         };
         stored.map_or_else(|| bare_namespace(name), |stored| stored.object)
     };

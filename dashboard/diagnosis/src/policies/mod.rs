@@ -9,20 +9,21 @@ mod tests;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use skiff_objects::{Conditions as _, PodFacts as _, ServiceFacts as _};
 use skiff_protocol::ingress::identity::NAMESPACE_NAME;
 
 use super::{Case, Report, Subject, Text, scope::NAMESPACE};
 use crate::{
     api::{PODS, SERVICES},
     format,
-    object::{Object as _, Tone, containers, plain, selects, service_selects},
+    object::{Object as _, Tone, plain, selects, service_selects},
 };
 
 const POLICY: (&str, &str) = ("networking.k8s.io", "NetworkPolicy");
 
 pub fn check(case: &Case, report: &mut Report) {
     let routed = proxy::check(case, report);
-    for service in case.of(&SERVICES) {
+    for service in case.subjects_of(&SERVICES) {
         if !routed.contains(&service.object.key()) {
             ingress(case, service, report);
         }
@@ -32,7 +33,7 @@ pub fn check(case: &Case, report: &mut Report) {
         .problems
         .iter_mut()
         .filter(|problem| problem.subject.resource == PODS);
-    for problem in troubled.filter(|problem| problem.subject.object.at("status.phase") != "Pending") {
+    for problem in troubled.filter(|problem| problem.subject.object.phase() != "Pending") {
         problem
             .related
             .extend(egress_limit(case, &problem.subject.object));
@@ -59,7 +60,7 @@ fn isolating(case: &Case, namespace: &str, pod: &Value, direction: &str) -> Vec<
 
 fn isolates(policy: &Value, pod: &Value, direction: &str) -> bool {
     let mut directions = policy.items("spec.policyTypes").iter();
-    !pod.is("spec.hostNetwork")
+    !pod.uses_host_network()
         && directions.any(|kind| kind == direction)
         && selects(policy.at("spec.podSelector"), pod.at("metadata.labels"))
 }
@@ -97,9 +98,10 @@ fn peer(namespace: &str, labels: &[(&str, &str)]) -> Value {
 
 /// Returns the advice to append `rule` to a policy's `list`, which is `ingress` or `egress`.
 fn add_rule(policy: &Subject, list: &str, rule: &Value) -> Text {
-    let patch = match policy.object.at("spec")[list].is_array() {
-        true => json!([{"op": "add", "path": format!("/spec/{list}/-"), "value": rule}]),
-        false => json!([{"op": "add", "path": format!("/spec/{list}"), "value": [rule]}]),
+    let patch = if policy.object.at("spec")[list].is_array() {
+        json!([{"op": "add", "path": format!("/spec/{list}/-"), "value": rule}])
+    } else {
+        json!([{"op": "add", "path": format!("/spec/{list}"), "value": [rule]}])
     };
     policy.fill(
         "Add the rule with `kubectl patch networkpolicy {name} -n {namespace} --type json -p {patch}`.",
@@ -156,7 +158,7 @@ fn ingress(case: &Case, subject: &Subject, report: &mut Report) {
             names(&policies)
         );
         // The clients of a node port on the node's own loopback are always admitted.
-        if matches!(service.text("spec.type"), "NodePort" | "LoadBalancer") {
+        if service.may_have_node_ports() {
             report.note(format!(
                 "{}: {why} Only its node's own programs reach it.",
                 subject.title(0)
@@ -190,7 +192,7 @@ fn ingress(case: &Case, subject: &Subject, report: &mut Report) {
 /// Whether a rule covers the port of `pod` to which a Service's port leads.
 fn admits_port(rule: &Value, port: &Value, pod: &Value) -> bool {
     let number = |port: &Value| {
-        let mut declared = containers(pod).flat_map(|container| container.items("ports"));
+        let mut declared = pod.pod_ports();
         port.as_i64().or_else(|| {
             Some(
                 declared

@@ -7,6 +7,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
+use skiff_objects::PodFacts as _;
 use skiff_protocol::{
     gateway,
     ingress::{
@@ -25,9 +26,7 @@ use crate::{
     Case, Report, Subject, Text,
     api::{INGRESS_CLASSES, INGRESSES, PODS, SERVICES},
     group_of,
-    object::{
-        Object as _, Tone, containers, ingress_rules, is_service_reference, namespace_of, service_selects,
-    },
+    object::{Object as _, Tone, ingress_rules, is_service_reference, namespace_of, service_selects},
     routes,
     scope::{self, MAX_NAMESPACES, NAMESPACE, SERVICE},
 };
@@ -35,7 +34,7 @@ use crate::{
 /// Returns `namespace/name` of the Services that were checked as backends.
 pub fn check(case: &Case, report: &mut Report) -> HashSet<String> {
     let services: HashMap<_, _> = case
-        .of(&SERVICES)
+        .subjects_of(&SERVICES)
         .map(|service| (service.object.key(), &service.object))
         .collect();
     let mut routed = HashSet::new();
@@ -182,15 +181,16 @@ fn obstacle(case: &Case, service: &Value, port: &Value, sender: &StandIn) -> Opt
     samples(case, service).iter().find_map(|pod| {
         let policies = isolating(case, service.namespace(), pod, "Ingress");
         let first = policies.first()?;
-        let declared = containers(pod).flat_map(|container| container.items("ports"));
+        let declared = pod.pod_ports();
         let named_ports: BTreeMap<_, _> = declared
             .filter(|port| port["protocol"] == "TCP")
             .filter_map(|port| Some((port["name"].as_str()?.to_owned(), port.int("containerPort"))))
             .collect();
         let number = port_number(&port["targetPort"], &named_ports)?;
-        let namespaces = match has_peer(&policies, "namespaceSelector") {
-            true => objects(&case.evidence.find(NAMESPACE, "", |_| true)),
-            false => Vec::new(),
+        let namespaces = if has_peer(&policies, "namespaceSelector") {
+            objects(&case.evidence.find(NAMESPACE, "", |_| true))
+        } else {
+            Vec::new()
         };
         let facts = ProxyFacts {
             namespaces: &namespaces,

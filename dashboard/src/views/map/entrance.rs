@@ -36,9 +36,9 @@ pub struct Entrance<'a> {
 }
 
 impl<'a> Entrance<'a> {
-    pub fn of_ingress(cx: &'a Context, ingress: &'a Value) -> Vec<Self> {
+    pub fn from_ingress(cx: &'a Context, ingress: &'a Value) -> Vec<Self> {
         let entrances = ingress_rules(ingress).map(|rule| {
-            let flow = Flow::of_rule(ingress, &rule);
+            let flow = Flow::from_rule(ingress, &rule);
             Self {
                 service: format!("{}/{}", ingress.namespace(), rule.service),
                 address: rule.address(),
@@ -48,7 +48,7 @@ impl<'a> Entrance<'a> {
                 keywords: ingress.name().to_owned(),
                 fault: None,
                 flow,
-                url: Box::new(move |_| open::of_rule(cx, ingress, &rule)),
+                url: Box::new(move |_| open::rule_url(cx, ingress, &rule)),
             }
         });
         entrances.collect()

@@ -76,11 +76,10 @@ impl Gateways {
                     },
                     href: cx.href(resource, route),
                     url: Box::new(move |service| {
-                        open::of_route(
-                            cx,
-                            route,
-                            rule_to(route, service).filter(|_| kind == "HTTPRoute")?,
-                        )
+                        if kind != "HTTPRoute" {
+                            return None;
+                        }
+                        open::route_url(cx, route, rule_to(route, service)?)
                     }),
                     caption: caption.clone(),
                     keywords: keywords.clone(),

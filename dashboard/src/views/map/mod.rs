@@ -103,10 +103,10 @@ pub fn page(cx: &Context) -> Html {
     let entrances = ingresses
         .data
         .iter()
-        .flat_map(|ingress| Entrance::of_ingress(cx, ingress));
+        .flat_map(|ingress| Entrance::from_ingress(cx, ingress));
     let states = service::States::read(cx);
     let entrances = entrances.map(|entrance| Entrance {
-        fault: states.faults.of_uid(entrance.uid),
+        fault: states.faults.for_uid(entrance.uid),
         ..entrance
     });
     let mut lanes = lanes(
@@ -184,14 +184,14 @@ impl Map<'_> {
         let is_asleep = sleep.is_some_and(|(tone, _)| tone == Tone::Idle);
         let urls = lane
             .service
-            .map(|service| open::of_service(self.cx, service))
+            .map(|service| open::service_urls(self.cx, service))
             .unwrap_or_default();
         let fault = match lane.service {
             // A route can lead out of the namespace that was listed.
             None if !["", namespace].contains(&self.cx.namespace) => None,
             None => Some("Service does not exist".to_owned()),
             Some(service) => {
-                let state = self.states.of(service);
+                let state = self.states.state(service);
                 state
                     .filter(|(tone, _)| *tone == Tone::Bad)
                     .map(|(_, fault)| fault)
@@ -203,7 +203,7 @@ impl Map<'_> {
             .values()
             .flat_map(BTreeMap::keys)
             .find_map(|name| self.pods.get(namespace, name));
-        let autoscaler = pod.and_then(|pod| autoscaler::of_pod(self.autoscalers, pod));
+        let autoscaler = pod.and_then(|pod| autoscaler::for_pod(self.autoscalers, pod));
         html! { div.lane data-key=(key) {
             div { @for (route, _) in &routes { (route) } }
             (edges(&routes, Side::Routes))
