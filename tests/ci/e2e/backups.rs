@@ -152,9 +152,12 @@ fn a_restore_keeps_a_later_rotation_of_keys(user: User) -> Result<()> {
             |line: &&str| line.contains("server:") || line.contains("certificate-authority-data:");
         let mut current = config.lines().filter(is_cluster);
         let old = fs::read_to_string(&leaked)?;
-        let lines = old.lines().map(|line| match is_cluster(&line) {
-            true => current.next().unwrap_or(line),
-            false => line,
+        let lines = old.lines().map(|line| {
+            if is_cluster(&line) {
+                current.next().unwrap_or(line)
+            } else {
+                line
+            }
         });
         fs::write(&leaked, Vec::from_iter(lines).join("\n"))?;
         anyhow::Ok(cluster.kubectl(["--kubeconfig", &leaked, "get", "secret", "db"]))

@@ -414,7 +414,7 @@ impl Cluster {
 
     /// Returns the cluster's running processes, including containers.
     pub fn processes(&self) -> Vec<Process> {
-        process::of_cluster(self.dir.path())
+        process::in_cluster(self.dir.path())
     }
 
     /// The processes with this role.
@@ -547,7 +547,7 @@ impl Drop for Cluster {
             left.join("\n")
         );
         // Kill leftovers, so that they disturb neither later tests nor the machine.
-        for process in process::of_cluster(self.dir.path()) {
+        for process in process::in_cluster(self.dir.path()) {
             process.kill();
         }
         crate::drop_failure::report(text);

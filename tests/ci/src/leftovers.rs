@@ -82,7 +82,7 @@ impl Traces {
     /// Lists the resources that still exist, one line each.
     pub fn left(&self, dir: &Path) -> Vec<String> {
         let mut left = Vec::new();
-        let mut running = process::of_cluster(dir);
+        let mut running = process::in_cluster(dir);
         running.extend(self.processes.iter().filter(|p| p.is_alive()).cloned());
         running.sort();
         running.dedup();

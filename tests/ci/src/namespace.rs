@@ -17,6 +17,7 @@ use kube::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
+use skiff_objects::{PodFacts as _, ServiceFacts as _};
 
 use crate::{
     Background, Cluster, Output, Words, cluster::finished, command, create::create, deadline, exec::exec,
@@ -210,13 +211,10 @@ impl<'c> Namespace<'c> {
     /// # Errors
     /// Fails on timeout, or if the pod failed.
     pub fn wait_succeeded(&self, name: &str) -> Result<String> {
-        let ended = |pod: &Pod| {
-            let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-            matches!(phase, Some("Succeeded" | "Failed"))
-        };
+        let ended = |pod: &Pod| pod.has_ended();
         let pod = self.wait_pod(name, "to end", ended)?;
         let logs = self.kubectl(["logs", name]).succeeds()?;
-        if pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Failed") {
+        if pod.phase() == "Failed" {
             bail!("{name} failed: {}\n{logs}", serde_json::to_string(&pod.status)?);
         }
         Ok(logs)
@@ -260,10 +258,10 @@ impl<'c> Namespace<'c> {
     /// Address and first port of a service inside the cluster.
     pub fn cluster_address(&self, service: &str) -> Result<SocketAddr> {
         let service: Service = self.get(service)?;
+        let address = service.cluster_ip().parse().context("cluster IP")?;
         let spec = service.spec.context("spec")?;
         let port = spec.ports.context("ports")?.first().context("a port")?.port;
-        let address = spec.cluster_ip.context("cluster IP")?;
-        Ok(SocketAddr::new(address.parse()?, u16::try_from(port)?))
+        Ok(SocketAddr::new(address, u16::try_from(port)?))
     }
 
     /// First node port of a service, on loopback.

@@ -24,7 +24,7 @@ impl Netns {
         // The namespace is created on a throwaway thread, which never leaves it.
         let made = std::thread::spawn(|| -> Result<File> {
             unshare(CloneFlags::CLONE_NEWNET).context("make a network namespace")?;
-            Self::of_thread()
+            Self::open_current()
         });
         let file = made
             .join()
@@ -34,7 +34,7 @@ impl Netns {
         Ok(netns)
     }
 
-    fn of_thread() -> Result<File> {
+    fn open_current() -> Result<File> {
         File::open("/proc/thread-self/ns/net").context("look at our network namespace")
     }
 
@@ -51,7 +51,7 @@ impl Netns {
                 setns(&self.0, CloneFlags::CLONE_NEWNET).expect("go back to our network namespace");
             }
         }
-        let _home = RestoreOnDrop(Self::of_thread().expect("/proc is there"));
+        let _home = RestoreOnDrop(Self::open_current().expect("/proc is there"));
         self.enter();
         work()
     }

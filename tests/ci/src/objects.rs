@@ -69,14 +69,7 @@ pub fn web_service(name: &str) -> Value {
 
 /// Whether a condition of a pod is true.
 pub fn has_condition(pod: &Pod, kind: &str) -> bool {
-    let conditions = pod
-        .status
-        .as_ref()
-        .and_then(|status| status.conditions.as_deref())
-        .unwrap_or_default();
-    conditions
-        .iter()
-        .any(|condition| condition.type_ == kind && condition.status == "True")
+    skiff_objects::Conditions::has_condition(pod, kind, "True")
 }
 
 /// Whether a pod is ready and not being deleted.

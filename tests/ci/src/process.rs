@@ -62,7 +62,9 @@ impl Process {
     /// Sends a signal to this process, never to one that reused its PID. Does nothing if it has exited.
     pub fn signal(&self, signal: Signal) {
         let pidfd = Pid::from_raw(self.pid).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
-        if let Some(pidfd) = pidfd.filter(|_| self.is_alive()) {
+        if let Some(pidfd) = pidfd
+            && self.is_alive()
+        {
             let _ = pidfd_send_signal(pidfd, signal);
         }
     }
@@ -117,7 +119,7 @@ fn pids() -> Vec<i32> {
 
 /// Returns the processes of the cluster in this directory: those started with it, their descendants, and
 /// those with mounts from it.
-pub(crate) fn of_cluster(dir: &Path) -> Vec<Process> {
+pub(crate) fn in_cluster(dir: &Path) -> Vec<Process> {
     let dir = dir.to_string_lossy().into_owned();
     let own_mounts = fs::read_link("/proc/self/ns/mnt").ok();
     let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
@@ -128,8 +130,8 @@ pub(crate) fn of_cluster(dir: &Path) -> Vec<Process> {
         let command = command_line(pid);
         let role = command
             .split_once(" --data-dir ")
-            .filter(|_| command.contains(&dir))
             .and_then(|(_, rest)| match rest.split(' ').nth(3)? {
+                _ if !command.contains(&dir) => None,
                 "monitor" => Some(Role::Monitor),
                 "node" if rest.ends_with("switch-monitor") => Some(Role::Monitor),
                 "switch" => Some(Role::Switch),

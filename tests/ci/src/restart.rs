@@ -22,9 +22,10 @@ impl Cluster {
     /// joined node, and waits until the new agents have taken over.
     pub fn upgrade(&self) -> Result<()> {
         self.install_current()?;
-        match self.processes_with(Role::Server).is_empty() {
-            true => self.restart_agents(),
-            false => self.replace_agents(|| self.up("").succeeds().map(drop)),
+        if self.processes_with(Role::Server).is_empty() {
+            self.restart_agents()
+        } else {
+            self.replace_agents(|| self.up("").succeeds().map(drop))
         }
     }
 

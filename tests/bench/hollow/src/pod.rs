@@ -158,8 +158,10 @@ async fn run(node: Arc<Node>, pod: Pod, address: Ipv4Addr, mut terminating: watc
     let start_and_wait = async {
         let permit = fleet.permits.acquire().await;
         let _mounts = Box::pin(node.volumes.set_up(client, &pod)).await;
-        for container in pod.spec.containers.iter().filter(|_| !fleet.options.kubernetes) {
-            Box::pin(client.get(&format!("/skiff/v1/images/names/{}", container.image))).await;
+        if !fleet.options.kubernetes {
+            for container in &pod.spec.containers {
+                Box::pin(client.get(&format!("/skiff/v1/images/names/{}", container.image))).await;
+            }
         }
         for reason in ["Pulled", "Created", "Started"] {
             Box::pin(container_events(&node, &pod, reason)).await;

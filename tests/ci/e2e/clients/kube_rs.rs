@@ -11,6 +11,7 @@ use kube::{
     runtime::{WatchStreamExt, reflector, watcher},
 };
 use serde_json::json;
+use skiff_objects::PodFacts as _;
 use skiff_tests::{Cluster, Namespace, deadline, pod, shell_pod};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -211,10 +212,7 @@ async fn streams(ns: &Namespace<'_>) -> Result<()> {
         ..Default::default()
     };
     kube::runtime::wait::await_condition(pods.clone(), "talks", |pod: Option<&Pod>| {
-        let phase = pod
-            .and_then(|pod| pod.status.as_ref())
-            .and_then(|status| status.phase.as_deref());
-        matches!(phase, Some("Running" | "Succeeded"))
+        pod.is_some_and(|pod| matches!(pod.phase(), "Running" | "Succeeded"))
     })
     .await?;
     let lines: Vec<String> = pods

@@ -5,6 +5,7 @@ use std::time::Instant;
 use anyhow::Result;
 use rustix::process::Signal;
 use serde_json::json;
+use skiff_objects::PodFacts as _;
 use skiff_tests::{Host, Lan, User, eventually, pod, shell_pod};
 
 use crate::has;
@@ -48,9 +49,7 @@ fn nodes_and_their_streams_go_on_when_the_server_they_joined_is_killed(user: Use
     let namespace = second.namespace()?;
     let image = second.image("v1")?;
     namespace.apply(&[shell_pod("talker", &image, "echo hello; sleep 1000")])?;
-    namespace.wait_pod("talker", "runs", |pod| {
-        pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running")
-    })?;
+    namespace.wait_pod("talker", "runs", |pod| pod.phase() == "Running")?;
     let log = |through: &Host| through.kubectl(["-n", namespace.name(), "logs", "talker"].as_slice());
     // The node is connected to one member; its streams are reached through each.
     for through in [&first, &second, &third] {

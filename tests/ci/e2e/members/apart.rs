@@ -42,7 +42,7 @@ struct Roles {
 }
 
 impl Roles {
-    fn of(members: &Members) -> Result<Self> {
+    fn read(members: &Members) -> Result<Self> {
         let leader = members.leader(0)?;
         Ok(Self {
             leader,
@@ -102,7 +102,7 @@ fn nothing_acknowledged_is_lost_whoever_is_killed_and_whatever_is_cut() -> Resul
     let members = Members::start_apart(3)?;
     let writers = Writers::start(&members, &[0, 1, 2], "apart")?;
     writers.more(20)?;
-    let roles = Roles::of(&members)?;
+    let roles = Roles::read(&members)?;
     for number in [roles.followers[0], roles.followers[1], roles.leader] {
         members.kill(number);
         let gap = writers.gap(Instant::now())?;
@@ -113,7 +113,7 @@ fn nothing_acknowledged_is_lost_whoever_is_killed_and_whatever_is_cut() -> Resul
         println!("it is there again after {:?}", begun.elapsed());
     }
     for cut in Partition::ALL {
-        let roles = Roles::of(&members)?;
+        let roles = Roles::read(&members)?;
         cut.make(&members, &roles)?;
         let begun = Instant::now();
         let gap = writers.gap(begun)?;

@@ -5,6 +5,7 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client, Config, api::PostParams, config::KubeConfigOptions, config::Kubeconfig};
 use rustix::process::Signal;
 use serde_json::json;
+use skiff_objects::PodFacts as _;
 use skiff_tests::{Lan, Members, User, eventually, shell_pod};
 
 use super::writers::Writers;
@@ -136,9 +137,7 @@ fn nodes_and_pods_follow_the_keys_of_the_cluster(user: User) -> Result<()> {
     let namespace = server.namespace()?;
     let image = server.image("v1")?;
     namespace.apply(&[shell_pod("talker", &image, "echo hello; sleep 1000")])?;
-    namespace.wait_pod("talker", "runs", |pod| {
-        pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running")
-    })?;
+    namespace.wait_pod("talker", "runs", |pod| pod.phase() == "Running")?;
     away.end("agent", Signal::TERM)?;
     server.skiff("server rotate-keys").succeeds()?;
     let finish = || server.skiff("server rotate-keys --finish").fails(1);

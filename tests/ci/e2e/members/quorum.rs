@@ -20,7 +20,7 @@ use crate::has;
 skiff_tests::cases! {
     plain:
         without_a_majority_writes_are_refused_soon_and_reads_are_marked,
-        of_five_two_are_spared_and_the_last_one_goes_on_alone;
+        among_five_two_are_spared_and_the_last_one_goes_on_alone;
 }
 
 /// Sends a GET with a client that exposes the headers.
@@ -82,7 +82,7 @@ fn without_a_majority_writes_are_refused_soon_and_reads_are_marked() -> Result<(
     })
 }
 
-fn of_five_two_are_spared_and_the_last_one_goes_on_alone() -> Result<()> {
+fn among_five_two_are_spared_and_the_last_one_goes_on_alone() -> Result<()> {
     let members = Members::start(5)?;
     let last = 1;
     let writers = Writers::start(&members, &[0, 1, 2, 3, 4], "five")?;

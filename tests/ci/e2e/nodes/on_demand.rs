@@ -50,7 +50,7 @@ fn first_clients_wait_for_endpoints_which_then_outlast_a_restart_and_the_server(
     server.serve("")?;
     near.join_monitored(&server, "--on-demand-endpoints 2")?;
     let ns = server.namespace()?;
-    let outside = Place::of(lan.switch())?;
+    let outside = Place::in_netns(lan.switch())?;
     let here = Site::start(&ns, "here", &near, near.name(), 30_001)?;
     eventually("a small cluster's node to follow all", || {
         same(&*proxied(&ns, &near, true)?, "here")

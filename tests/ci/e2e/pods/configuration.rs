@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::json;
+use skiff_objects::PodFacts as _;
 use skiff_tests::{Cluster, User, eventually, eventually_after, pod, shell_pod};
 
 use crate::{has, same};
@@ -35,9 +36,7 @@ fn init_containers_run_first_and_share_a_volume(cluster: &Cluster) -> Result<()>
             ],
         }),
     )])?;
-    ns.wait_pod("p", "to succeed", |pod| {
-        pod.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Succeeded")
-    })?;
+    ns.wait_pod("p", "to succeed", |pod| pod.phase() == "Succeeded")?;
     same(
         ns.kubectl("logs p -c main").succeeds()?.as_str(),
         "one\ntwo\nthree\n",

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
+use skiff_objects::PodFacts as _;
 use skiff_tests::{Cluster, Namespace, container_status, eventually, shell_pod};
 
 use crate::{has, same};
@@ -37,8 +38,7 @@ fn a_container_runs_for_others_when_its_post_start_hook_is_through(cluster: &Clu
     // The status may report that a little later.
     eventually("it to wait", || {
         let pod: Pod = ns.get("p")?;
-        let status = pod.status.as_ref().context("status")?;
-        same(status.phase.as_deref(), Some("Pending"))?;
+        same(pod.phase(), "Pending")?;
         let state = container_status(&pod, "main").and_then(|s| s.state.as_ref());
         let waiting = state
             .and_then(|state| state.waiting.as_ref())
@@ -67,9 +67,7 @@ fn a_post_start_hook_that_fails_ends_the_container(cluster: &Cluster) -> Result<
         with("tcp", json!({"tcpSocket": {"port": 81}}))?,
     ])?;
     for name in ["command", "nobody", "tcp"] {
-        ns.wait_pod(name, "to fail", |pod| {
-            pod.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Failed")
-        })?;
+        ns.wait_pod(name, "to fail", |pod| pod.phase() == "Failed")?;
         eventually("the events", || {
             let events = ns
                 .kubectl(format!("get events --field-selector involvedObject.name={name}"))

@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use serde_json::json;
+use skiff_objects::PodFacts as _;
 use skiff_tests::{Cluster, container_status, eventually, is_ready, pod, shell_pod};
 
 use crate::{has, same};
@@ -152,10 +153,8 @@ fn exit_codes_make_the_phase(cluster: &Cluster) -> Result<()> {
         shell_pod("killed", &image, "kill -9 $$; sleep 5"),
     ])?;
     let phase = |name: &str, phase: &str| {
-        ns.wait_pod(name, "to end", |pod| {
-            pod.status.as_ref().and_then(|s| s.phase.as_deref()) == Some(phase)
-        })
-        .map(|_| ())
+        ns.wait_pod(name, "to end", |pod| pod.phase() == phase)
+            .map(|_| ())
     };
     phase("good", "Succeeded")?;
     phase("bad", "Failed")?;
@@ -218,9 +217,7 @@ fn a_container_that_takes_too_much_memory_is_killed(cluster: &Cluster) -> Result
     let mut object = shell_pod("p", &cluster.image("v1")?, script);
     object["spec"]["containers"][0]["resources"] = json!({"limits": {"memory": "16Mi"}});
     ns.apply(&[object])?;
-    let pod = ns.wait_pod("p", "to fail", |pod| {
-        pod.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Failed")
-    })?;
+    let pod = ns.wait_pod("p", "to fail", |pod| pod.phase() == "Failed")?;
     let state = container_status(&pod, "main")
         .and_then(|s| s.state.as_ref())
         .and_then(|s| s.terminated.as_ref());

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
+use skiff_objects::PodFacts as _;
 use skiff_tests::{Cluster, Role, container_status, eventually, pod, shell_pod};
 
 use crate::{has, same};
@@ -19,7 +20,7 @@ skiff_tests::cases! {
 }
 
 fn phase_is(phase: &'static str) -> impl Fn(&Pod) -> bool {
-    move |pod| pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some(phase)
+    move |pod| pod.phase() == phase
 }
 
 fn sidecars_start_before_the_others_and_end_after_them(cluster: &Cluster) -> Result<()> {

@@ -21,9 +21,11 @@ skiff_tests::cases! {
 fn wait_held(ns: &Namespace<'_>, name: &str, reason: &str) -> Result<String> {
     let message = |pod: &_| {
         let waiting = container_status(pod, "main")?.state.clone()?.waiting?;
-        waiting
-            .message
-            .filter(|_| waiting.reason.as_deref() == Some(reason))
+        if waiting.reason? == reason {
+            waiting.message
+        } else {
+            None
+        }
     };
     let pod = ns.wait_pod(name, reason, |pod| message(pod).is_some())?;
     Ok(message(&pod).unwrap_or_default())

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
+use skiff_objects::PodFacts as _;
 use skiff_tests::{Cluster, container_status, eventually, pod, shell_pod};
 
 use crate::{has, same};
@@ -108,9 +109,7 @@ fn what_is_mounted_below_a_volume_is_read_only_if_that_is_asked(cluster: &Cluste
         {"name": "pods", "hostPath": {"path": cluster.data_dir().join("agent/pods")}},
     ]);
     ns.apply(&[object])?;
-    ns.wait_pod("p", "to end", |pod| {
-        pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Succeeded")
-    })?;
+    ns.wait_pod("p", "to end", |pod| pod.phase() == "Succeeded")?;
     let pod: Pod = ns.get("p")?;
     for (name, is_written, says) in [
         ("plain", true, "Disabled"),
@@ -167,9 +166,7 @@ fn a_volume_that_outgrows_its_limit_costs_the_pod(cluster: &Cluster) -> Result<(
             "Container main exceeded its local ephemeral storage limit \"2Mi\". ",
         ),
     ] {
-        let pod = ns.wait_pod(name, "to be evicted", |pod| {
-            pod.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Failed")
-        })?;
+        let pod = ns.wait_pod(name, "to be evicted", |pod| pod.phase() == "Failed")?;
         let status = pod.status.context("status")?;
         same(status.reason.as_deref(), Some("Evicted"))?;
         same(status.message.as_deref(), Some(message))?;
@@ -242,10 +239,7 @@ fn a_container_leaves_a_message_when_it_ends(cluster: &Cluster) -> Result<()> {
         ),
     ])?;
     let message = |name: &str| -> Result<Option<String>> {
-        let ended = |pod: &Pod| {
-            let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-            matches!(phase, Some("Succeeded" | "Failed"))
-        };
+        let ended = |pod: &Pod| pod.has_ended();
         let pod = ns.wait_pod(name, "to end", ended)?;
         let state = container_status(&pod, "main").and_then(|s| s.state.as_ref()?.terminated.as_ref());
         Ok(state.context("terminated")?.message.clone())

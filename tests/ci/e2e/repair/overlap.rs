@@ -8,11 +8,11 @@ use skiff_tests::{Background, Host, Lan, Role, User, eventually, run};
 use crate::{has, same};
 
 skiff_tests::cases! {
-    ordinary: of_two_starts_one_decides_and_a_purge_names_the_command_that_it_waits_for,
+    ordinary: among_two_starts_one_decides_and_a_purge_names_the_command_that_it_waits_for,
         a_killed_start_is_finished_by_the_next;
 }
 
-fn of_two_starts_one_decides_and_a_purge_names_the_command_that_it_waits_for(user: User) -> Result<()> {
+fn among_two_starts_one_decides_and_a_purge_names_the_command_that_it_waits_for(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = lan.host(user)?;
     let start = |words: &str| Background::start(&mut host.skiff_command(words)?);

@@ -53,12 +53,12 @@ impl Site {
                     .processes()
                     .into_iter()
                     .find(|one| one.command == "sleep 99999");
-                Place::of_process(process.context("no process")?.pid)
+                Place::beside_process(process.context("no process")?.pid)
             })
         };
         Ok(Self {
             pods: [client(0)?, client(1)?],
-            outside: Place::of(lan.switch())?,
+            outside: Place::in_netns(lan.switch())?,
             nodes,
             servers,
         })

@@ -10,6 +10,7 @@ use kube::{
     api::{DeleteParams, LogParams, PostParams},
 };
 use serde_json::json;
+use skiff_objects::PodFacts as _;
 use skiff_tests::{Cluster, Disk, DiskKind, User, eventually, need, run, shell_pod};
 
 use crate::{has, same};
@@ -35,8 +36,8 @@ pub(super) fn in_volume(cluster: &Cluster, claim: &str, script: &str) -> Result<
     })?;
     cluster.block_on(pods.create(&PostParams::default(), &serde_json::from_value(pod)?))?;
     eventually("the script", || {
-        let status = cluster.block_on(pods.get("job"))?.status.unwrap_or_default();
-        ensure!(status.phase.as_deref() == Some("Succeeded"), "{}", json!(status));
+        let pod = cluster.block_on(pods.get("job"))?;
+        ensure!(pod.phase() == "Succeeded", "{}", json!(pod.status));
         Ok(())
     })?;
     let output = cluster.block_on(pods.logs("job", &LogParams::default()));

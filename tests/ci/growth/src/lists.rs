@@ -115,7 +115,7 @@ pub(crate) fn template(steps: &[Step]) -> Value {
 }
 
 /// Returns the lists of a built-in kind that a client can write. A custom resource has none.
-pub(crate) fn of_kind(api_version: &str, kind: &str) -> Vec<List> {
+pub(crate) fn for_kind(api_version: &str, kind: &str) -> Vec<List> {
     let mut found = Vec::new();
     if let Some(ty) = skiff_schema::lookup(api_version, kind) {
         walk(kind, ty, &mut Vec::new(), &mut found);

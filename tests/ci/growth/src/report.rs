@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// What became of each growth that a scenario has tried. A growth is one list, or a pair.
+/// The outcome of each growth that a scenario has tried. A growth is one list, or a pair.
 #[derive(Debug, Default)]
 pub struct Report {
     /// The growths whose cost is proportional to their size.

@@ -61,7 +61,7 @@ impl Scenario {
         let is_second = |(other, grows): &(Value, bool)| *grows && kind_of(other) == kind;
         assert!(!self.objects.iter().any(is_second), "only one {kind} can grow");
         let api_version = object["apiVersion"].as_str().unwrap_or_default();
-        self.known.extend(lists::of_kind(api_version, kind));
+        self.known.extend(lists::for_kind(api_version, kind));
         for path in paths {
             self.selected.extend(self.names_within(&format!("{kind}.{path}")));
         }

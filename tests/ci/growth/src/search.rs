@@ -12,7 +12,7 @@ const MAX_RATIO: i64 = 25;
 /// The generated names, ports and addresses are distinct up to this size.
 const MAX_SIZE: usize = 50_000;
 
-enum Verdict {
+enum Outcome {
     Proportional,
     Unread,
     Limited(String),
@@ -39,7 +39,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Adds the verdict on one list or a pair to the report.
+    /// Adds the outcome for one list or a pair to the report.
     pub(crate) fn judge(&mut self, lists: &[&List]) {
         if let [first, second] = lists
             && first.excludes(second)
@@ -49,11 +49,11 @@ impl<'a> Search<'a> {
         }
         let names: Vec<_> = lists.iter().map(|list| list.name.as_str()).collect();
         let names = names.join(",");
-        match self.verdict(lists) {
-            Ok(Verdict::Proportional) => self.report.proportional += 1,
-            Ok(Verdict::Unread) => self.report.unread += 1,
-            Ok(Verdict::Limited(limit)) => self.report.limited.push(format!("{names}: {limit}")),
-            Ok(Verdict::Costly(cost)) => self.report.costly.push(format!("{names}: {cost}")),
+        match self.outcome(lists) {
+            Ok(Outcome::Proportional) => self.report.proportional += 1,
+            Ok(Outcome::Unread) => self.report.unread += 1,
+            Ok(Outcome::Limited(limit)) => self.report.limited.push(format!("{names}: {limit}")),
+            Ok(Outcome::Costly(cost)) => self.report.costly.push(format!("{names}: {cost}")),
             Err(Refusal::Invalid(why) | Refusal::Limit(why)) => {
                 self.report.invalid.push(format!("{names}: {why}"));
             }
@@ -87,15 +87,15 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn verdict(&mut self, lists: &[&List]) -> Result<Verdict, Refusal> {
+    fn outcome(&mut self, lists: &[&List]) -> Result<Outcome, Refusal> {
         let base = self.run(lists, &vec![1; lists.len()])?;
         if lists.len() == 2 && self.are_independent(lists, &base)? {
-            return Ok(Verdict::Proportional);
+            return Ok(Outcome::Proportional);
         }
         let (sizes, objects) = self.scenario.build_near(lists, LARGE_SIZE)?;
         let large = self.drive(&objects)?;
         if large.keys().all(|key| large.get(key) == base.get(key)) {
-            return Ok(Verdict::Unread);
+            return Ok(Outcome::Unread);
         }
         // Size 1 is the base, which has no growth to compare with.
         let tenth = |size: &usize| size.div_ceil(10).max(2).min(*size);
@@ -117,7 +117,7 @@ impl<'a> Search<'a> {
             suspects.retain(|&key| growth(&large, key) - sum(key) >= key.1.unit() * product / 8);
         }
         if suspects.is_empty() {
-            return Ok(Verdict::Proportional);
+            return Ok(Outcome::Proportional);
         }
         self.grow_to_limits(lists, &sizes, &large, &suspects)
     }
@@ -144,7 +144,7 @@ impl<'a> Search<'a> {
         start: &[usize],
         at_start: &Meter,
         suspects: &[Key],
-    ) -> Result<Verdict, Refusal> {
+    ) -> Result<Outcome, Refusal> {
         let directions: &[&[usize]] = match lists.len() {
             1 => &[&[3]],
             _ => &[&[3, 3], &[3, 1], &[1, 3]],
@@ -166,7 +166,7 @@ impl<'a> Search<'a> {
                 let excess = |key| meter.get(key) - 2 * scale * at_start.get(key).min(linear_cap(key, start));
                 if let Some(&key) = suspects.iter().find(|&&key| excess(key) > key.1.budget()) {
                     let (stage, counter) = key;
-                    return Ok(Verdict::Costly(format!(
+                    return Ok(Outcome::Costly(format!(
                         "stage {stage:?} takes {} {counter} at size {start:?}, and {} at {next:?}",
                         at_start.get(key),
                         meter.get(key)
@@ -179,7 +179,7 @@ impl<'a> Search<'a> {
                 sizes = next;
             }
         }
-        Ok(Verdict::Limited(format!(
+        Ok(Outcome::Limited(format!(
             "stage {:?} is within the budget at size {sizes:?}; {}",
             suspects[0].0,
             limit.unwrap_or_default()

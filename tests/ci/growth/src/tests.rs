@@ -130,7 +130,7 @@ fn every_list_of_every_sample_can_be_grown() {
     for object in samples() {
         let text = |field: &str| object[field].as_str().unwrap();
         let scenario = Scenario::new(0).grow(object.clone());
-        for list in crate::lists::of_kind(text("apiVersion"), text("kind")) {
+        for list in crate::lists::for_kind(text("apiVersion"), text("kind")) {
             if let Err(refusal) = scenario.build(&[(&list, 2)]) {
                 invalid.insert(format!("{}: {refusal:?}", list.name));
             }

@@ -15,7 +15,7 @@ use self::{
     Operand::{At, Descriptor, Path},
 };
 
-/// What a system call does to its file.
+/// The effect of a system call on its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Makes a name.
@@ -33,7 +33,7 @@ pub enum Effect {
 pub struct Operation {
     /// The name of the system call.
     pub call: &'static str,
-    /// What it does.
+    /// The effect.
     pub effect: Effect,
     /// The file; for a rename or a link, the new name.
     pub path: PathBuf,

@@ -48,7 +48,7 @@ impl Dashboard {
     }
 
     /// Starts a dashboard whose user may only view this namespace.
-    fn of_viewer(namespace: &Namespace) -> Result<Self> {
+    fn for_viewer(namespace: &Namespace) -> Result<Self> {
         let cluster = namespace.cluster();
         let name = namespace.name();
         namespace.kubectl("create serviceaccount viewer").succeeds()?;
@@ -73,7 +73,7 @@ impl Dashboard {
         Self::start(&mut Self::viewers_command(namespace)?)
     }
 
-    /// Returns the command for another dashboard of the user of [`Self::of_viewer`].
+    /// Returns the command for another dashboard of the user of [`Self::for_viewer`].
     fn viewers_command(namespace: &Namespace) -> Result<Command> {
         let cluster = namespace.cluster();
         let mut command = cluster.skiff_command("dashboard --no-browser")?;
@@ -375,7 +375,7 @@ fn actions(dashboard: &Dashboard, browser: &Browser, namespace: &Namespace) -> R
 }
 
 fn one_namespace_only(browser: &Browser, namespace: &Namespace) -> Result<()> {
-    let dashboard = Dashboard::of_viewer(namespace)?;
+    let dashboard = Dashboard::for_viewer(namespace)?;
     dashboard.open(browser, "/")?;
     browser.wait_text("#problems", "noisy")?;
     browser.wait_text("#problems", "nodes (forbidden)")?;

@@ -35,7 +35,7 @@ pub fn cron_jobs(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Re
 }
 
 pub fn permissions(browser: &Browser, ns: &Namespace) -> Result<()> {
-    let dashboard = Dashboard::of_viewer(ns)?;
+    let dashboard = Dashboard::for_viewer(ns)?;
     let name = ns.name();
     ns.kubectl("create clusterrole lister --verb=get,list,watch --resource=nodes,pods")
         .succeeds()?;

@@ -24,7 +24,7 @@ const MIRROR: &str = "127.0.0.1:8099";
 const RUNTIME_DIR: &str = "r";
 const NOTIFY_POLL: Duration = Duration::from_millis(20);
 
-/// What follows the interrupted command.
+/// The step that follows the interrupted command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recovery {
     Retry,
@@ -242,9 +242,10 @@ impl<'a> Bench<'a> {
     /// Runs the row's command in the place of the shell.
     fn command(&self, row: &Row) -> Result<Output> {
         let mut command = self.shell(row, &format!("exec {}", row.run))?;
-        match row.foreground {
-            true => self.run_until_ready(&mut command),
-            false => run(&mut command),
+        if row.foreground {
+            self.run_until_ready(&mut command)
+        } else {
+            run(&mut command)
         }
     }
 

@@ -36,11 +36,11 @@ const DNS_QUERY: &[u8] =
 pub struct Place(File);
 
 impl Place {
-    pub fn of_process(pid: i32) -> Result<Self> {
+    pub fn beside_process(pid: i32) -> Result<Self> {
         Ok(Self(File::open(format!("/proc/{pid}/ns/net"))?))
     }
 
-    pub fn of(netns: &Netns) -> Result<Self> {
+    pub fn in_netns(netns: &Netns) -> Result<Self> {
         Ok(Self(netns.inside(|| File::open("/proc/thread-self/ns/net"))?))
     }
 

@@ -56,7 +56,7 @@ impl Site {
                 .find(|process| process.command == command)
                 .context("none")
         })?;
-        let place = Place::of_process(process.pid)?;
+        let place = Place::beside_process(process.pid)?;
         place.serve(host.runtime())?;
         Ok(Self {
             place,
@@ -156,7 +156,7 @@ fn upgrades_of_two_hosts_fail_no_request(user: User) -> Result<()> {
     up(&server)?;
     far.join_monitored(&server, "")?;
     let ns = server.namespace()?;
-    let outside = Place::of(lan.switch())?;
+    let outside = Place::in_netns(lan.switch())?;
     let here = Site::start(&ns, "here", &server, server.name(), 30_001)?;
     let there = Site::start(&ns, "there", &far, far.name(), 30_002)?;
     let mut paths = paths(&ns, &server, &outside, &here, &there)?;
@@ -216,7 +216,7 @@ fn an_upgrade_of_local_nodes_fails_no_request(user: User) -> Result<()> {
     ))
     .succeeds()?;
     let ns = host.namespace()?;
-    let outside = Place::of(lan.switch())?;
+    let outside = Place::in_netns(lan.switch())?;
     let here = Site::start(&ns, "here", &host, "node-1", 30_001)?;
     let there = Site::start(&ns, "there", &host, "node-2", 30_002)?;
     let mut paths = paths(&ns, &host, &outside, &here, &there)?;
@@ -229,7 +229,7 @@ fn a_drain_ends_with_the_fifth_one_with_down_or_at_its_timeout(user: User) -> Re
     let host = lan.host(user)?;
     up(&host)?;
     let ns = host.namespace()?;
-    let outside = Place::of(lan.switch())?;
+    let outside = Place::in_netns(lan.switch())?;
     let site = Site::start(&ns, "here", &host, host.name(), 30_001)?;
     let path = path(
         "a NodePort",
