@@ -99,7 +99,6 @@ pub(crate) fn invalid(text: impl Into<String>) -> io::Error {
 pub(crate) struct Failure {
     text: String,
     errno: Option<i32>,
-    /// Releases up to 0.4.0 neither send nor read the stage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     stage: Option<Stage>,
 }

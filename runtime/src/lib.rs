@@ -84,7 +84,6 @@ pub mod apparmor;
 mod cgroup;
 pub mod cli;
 mod container;
-mod earlier_releases;
 mod error;
 mod lsm;
 mod redirect;

@@ -105,7 +105,7 @@ pub(crate) struct PodState {
     /// Layout of this file.
     pub version: u32,
     /// The supervisor's protocol version.
-    #[serde(default = "crate::earlier_releases::protocol_version")]
+    #[serde(default = "crate::supervisor::protocol::first_version")]
     pub protocol: u32,
     /// Supervisor's process id.
     pub pid: u32,

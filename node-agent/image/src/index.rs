@@ -52,10 +52,10 @@ pub struct Record {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub origins: BTreeMap<String, Origin>,
     /// The repositories whose names only some pods may use, each with its readers. Releases up to 0.4.0
-    /// ignore and drop this field.
+    /// did not write this field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub readers: BTreeMap<String, Vec<Reader>>,
-    /// Whether `process` and `readers` are reliable. Releases up to 0.5.0 lack and drop this field.
+    /// Whether `process` and `readers` are reliable. Releases up to 0.5.0 did not write this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub verified: bool,
 }

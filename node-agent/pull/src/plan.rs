@@ -64,7 +64,7 @@ pub fn plan(policy: &str, local: Local, resolution: Option<&Resolution>, is_curr
         }
         (Some(Resolution::Found { .. }), _) => Plan::Cluster,
         (Some(Resolution::Removed), Local::Cached) => without_cluster(false),
-        // The cluster was restored from an earlier backup, or this server runs an earlier release.
+        // The cluster was restored from an earlier backup.
         (Some(Resolution::Unknown), Local::Cached) => Plan::Present,
         (None, Local::Cached) => Plan::Unconfirmed,
         (None, Local::Absent | Local::Withheld) => Plan::Undecided,

@@ -69,8 +69,11 @@ pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i
         let whole = cgroup.ok_or_else(|| invalid("--cgroup: the container has no cgroup"))?;
         cgroup = Some(whole.below(path)?);
     }
-    let keyring = saved.keyring.clone();
-    let keyring = keyring.unwrap_or_else(|| crate::earlier_releases::keyring_name(&saved.id));
+    // If the state names no keyring, the process gets a new one, because it must not keep the caller's.
+    let keyring = saved
+        .keyring
+        .clone()
+        .map_or_else(|| container::keyring::unique_name(&saved.id), Ok)?;
     let watch = if args.detach { None } else { Some(Watch::new()?) };
     super::step(all, || {
         format!("joining the container of init process {}", saved.pid)

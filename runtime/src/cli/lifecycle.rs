@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     cgroup::Cgroup,
-    container::{self, Agent, exec, hooks},
+    container::{self, exec, hooks},
     error::{Context, invalid, is_unreadable},
 };
 
@@ -76,23 +76,22 @@ pub(super) fn begin(entry: &Entry, saved: &SavedState, spec: &Spec, gate: Gate) 
             status => unstartable(status),
         })
     };
-    let is_passed = matches!(gate, Gate::Passed(_));
-    let gate = match gate {
-        Gate::InStore => open_gate()?,
-        Gate::Connected(socket) | Gate::Passed(socket) => socket,
-    };
-    let annotations = spec.annotations();
-    let state = |status| hooks::state(&saved.id, status, Some(saved.pid), &saved.bundle, annotations);
-    // A container created by 0.1.0 sends its seccomp listener only now.
-    let agent = Agent::of(spec, || state("created"));
-    let agent = agent.as_ref().map(|agent| (agent, saved.pid));
-    if is_passed {
-        container::started(&gate, agent)?;
-    } else {
-        container::start(&gate, agent)?;
+    match gate {
+        Gate::InStore => container::start(open_gate()?, None)?,
+        Gate::Connected(socket) => container::start(socket, None)?,
+        Gate::Passed(socket) => container::started(socket, None)?,
     }
+    let state = || {
+        hooks::state(
+            &saved.id,
+            "running",
+            Some(saved.pid),
+            &saved.bundle,
+            spec.annotations(),
+        )
+    };
     if let Some(all) = spec.hooks()
-        && let Err(e) = hooks::run("poststart", all.poststart(), &state("running"))
+        && let Err(e) = hooks::run("poststart", all.poststart(), &state())
     {
         // As in runc, the container must not keep running after a failed hook. The signal fails if the
         // process has exited already.

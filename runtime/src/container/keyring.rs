@@ -15,7 +15,6 @@ use crate::{
 /// first.
 pub(crate) fn unique_name(id: &str) -> io::Result<String> {
     let suffix = skiff_sys::random::number().context(|| "name the session keyring".into())?;
-    // Ids have no colon, so this differs from every name of release 0.1.0.
     Ok(format!("_ses.{id}:{suffix:016x}"))
 }
 

@@ -203,7 +203,7 @@ enum ToChild {
 }
 
 /// Starts a process that waits at its gate, and returns once it has been executed. `agent` is the seccomp
-/// agent and the process's PID.
+/// agent and the PID of an exec process. A container's first process has sent its listener at its creation.
 ///
 /// # Errors
 /// The reason why the exec failed; the process has then exited.

@@ -244,8 +244,7 @@ impl Pod {
         }
     }
 
-    /// Sends a signal to a process started by exec. SIGKILL ends its whole session, except under a supervisor
-    /// of 0.3.0 or earlier.
+    /// Sends a signal to a process started by exec. SIGKILL ends its whole session.
     pub fn kill_exec(&self, exec: u64, signal: i32) -> io::Result<()> {
         self.done(&Request::KillExec { exec, signal })
     }

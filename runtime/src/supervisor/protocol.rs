@@ -1,8 +1,8 @@
 //! The protocol between agent and supervisor: one request, one reply, over [`crate::wire`].
 //!
 //! Supervisors outlive upgrades, so an agent talks to every version up to its own and refuses newer ones.
-//! Supervisors of 0.1.0 ignore fields that they do not know, so the *agent* checks each request against the
-//! version in [`Hello`].
+//! A supervisor ignores the properties of an OCI configuration that it does not know, so the *agent* checks
+//! each request against the version in [`Hello`].
 //!
 //! To add a request or a field, or to honour another property of the OCI configuration:
 //! 1. Raise [`VERSION`].
@@ -25,6 +25,11 @@ pub(crate) const STATE: &str = "state.json";
 
 /// The version that this binary's supervisors speak, and the newest that its agent accepts.
 pub(crate) const VERSION: u32 = 1;
+
+/// Returns the version of a message or a state file that names none.
+pub(crate) fn first_version() -> u32 {
+    1
+}
 
 /// Returns the remedy for anything that a newer version left.
 pub(super) fn use_newer() -> String {
@@ -147,7 +152,7 @@ impl Request {
 pub(crate) struct Hello {
     pub pid: u32,
     pub start_time: u64,
-    #[serde(default = "crate::earlier_releases::protocol_version")]
+    #[serde(default = "first_version")]
     pub protocol: u32,
 }
 

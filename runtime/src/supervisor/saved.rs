@@ -24,7 +24,7 @@ pub(super) enum StateFile {
 #[derive(Deserialize)]
 struct Header {
     version: u32,
-    #[serde(default = "crate::earlier_releases::protocol_version")]
+    #[serde(default = "protocol::first_version")]
     protocol: u32,
 }
 

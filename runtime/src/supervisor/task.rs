@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     cgroup::Cgroup,
-    container::{Agent, Stdio, schedule::Domain},
+    container::{Stdio, schedule::Domain},
     error::invalid,
     seccomp::Filter,
 };
@@ -38,8 +38,6 @@ pub(super) struct Task {
     /// Set until the exit, if only this namespace identifies the container's processes.
     pub mount_namespace: Option<OwnedFd>,
     pub seccomp: Option<Filter>,
-    /// The seccomp agent of its first process, notified at the start.
-    pub agent: Option<Agent>,
     /// Name of its session keyring, for exec.
     pub keyring: String,
     /// For exec.

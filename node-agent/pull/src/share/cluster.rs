@@ -40,8 +40,6 @@ impl Cluster {
     /// Looks up a full image name.
     pub async fn resolve(&self, name: &str, limit: Duration) -> Result<Resolution, RequestError> {
         match self.ask(Method::GET, &format!("names/{name}"), limit).await {
-            // A server of 0.2.0 or earlier does not know this path.
-            Err(RequestError::Refused(status)) if matches!(status.code, 403 | 404) => Ok(Resolution::Unknown),
             // No cluster image has a name that a URL cannot hold.
             Err(RequestError::Api(kube::Error::HttpError(_))) => Ok(Resolution::Unknown),
             result => result,
@@ -79,7 +77,7 @@ impl Cluster {
     }
 
     /// Tells the servers about a pull, and does not wait. A lost report only leaves the image unavailable
-    /// during an outage, and servers up to 0.3.0 refuse all reports.
+    /// during an outage.
     pub(crate) fn report(&self, report: PullReport) {
         let cluster = self.clone();
         tokio::spawn(async move { cluster.post::<()>("pulls", &report, REPORT_TIMEOUT).await });

@@ -163,7 +163,7 @@ impl Holder {
 
     async fn prune(&self, Prune { all, pins }: Prune) -> io::Result<Pruned> {
         let mut failures = Vec::new();
-        // Servers up to 0.4.0 refuse a survey.
+        // Without the server's answer, the prune still removes the images that a registry has served.
         let survey = self.cluster.survey(&self.store).await.unwrap_or_else(|error| {
             let node = &self.cluster.0.name;
             let cause = skiff_support::chain(&error);

@@ -12,7 +12,7 @@ use skiff_sys::pty::open_peer;
 use super::{MOUNTPOINT, Tasks};
 use crate::{
     cgroup::Cgroup,
-    container::{self, Agent, Join, Plan, create, exec, hooks, schedule::Domain},
+    container::{self, Join, Plan, create, exec, schedule::Domain},
     error::{Context, invalid},
     rootfs::prepared,
     seccomp::Filter,
@@ -109,7 +109,6 @@ impl Tasks<'_> {
         plan.resources = plan.spec.linux().as_ref().and_then(|l| l.resources().clone());
         plan.cgroup = cgroup.as_deref().map(Cgroup::ours).transpose()?;
         let cgroup = plan.cgroup.clone();
-        let spec = Arc::clone(&plan.spec);
         let created = match create::create(plan, |_| start == Start::AtOnce) {
             Ok(created) => created,
             Err(e) => {
@@ -139,10 +138,6 @@ impl Tasks<'_> {
             cgroup,
             mount_namespace: created.mount_namespace,
             seccomp,
-            agent: Agent::of(&spec, || {
-                let pid = Some(state.pid);
-                hooks::state(&id, "created", pid, &self.sandbox.dir, &annotations)
-            }),
             keyring,
             domain,
             spec_hooks,

@@ -203,12 +203,10 @@ impl<'a> Tasks<'a> {
             )));
         }
         let started_at = now();
-        let agent = task.agent.take();
-        let agent = agent.as_ref().map(|agent| (agent, task.state.pid));
         let started = if task.started_at_once {
-            container::started(&gate, agent)
+            container::started(&gate, None)
         } else {
-            container::start(&gate, agent)
+            container::start(&gate, None)
         };
         if let Err(e) = started {
             // Its process ends with the error; the caller removes the container.
