@@ -10,6 +10,7 @@ use std::{
 
 use rustix::{
     fs::{Mode, OFlags},
+    io::retry_on_intr,
     net::{
         AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
         SendAncillaryMessage, SendFlags, SocketAddrUnix, SocketFlags, SocketType,
@@ -28,13 +29,8 @@ const MAX_FDS: usize = 18;
 
 /// A connected pair of sockets, both close-on-exec.
 pub(crate) fn pair() -> io::Result<(OwnedFd, OwnedFd)> {
-    let flags = SocketFlags::CLOEXEC;
-    Ok(rustix::net::socketpair(
-        AddressFamily::UNIX,
-        SocketType::STREAM,
-        flags,
-        None,
-    )?)
+    let (one, other) = std::os::unix::net::UnixStream::pair()?;
+    Ok((one.into(), other.into()))
 }
 
 /// Creates an unconnected Unix stream socket, close-on-exec and with `flags`.
@@ -50,6 +46,14 @@ pub(crate) fn address_in(dir: &Path, name: &str) -> io::Result<(OwnedFd, SocketA
     let fd = rustix::fs::open(dir, flags, Mode::empty()).context(|| format!("open {dir:?}"))?;
     let path = format!("/proc/self/fd/{}/{name}", fd.as_raw_fd());
     Ok((fd, SocketAddrUnix::new(path)?))
+}
+
+/// Connects to the socket `name` in `dir`.
+pub(crate) fn connect(dir: &Path, name: &str, flags: SocketFlags) -> io::Result<OwnedFd> {
+    let (_dir, address) = address_in(dir, name)?;
+    let socket = socket(flags)?;
+    rustix::net::connect(&socket, &address).context(|| format!("connect to {:?}", dir.join(name)))?;
+    Ok(socket)
 }
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
@@ -86,22 +90,11 @@ pub(crate) fn send<T: Serialize>(socket: impl AsFd, value: &T, fds: &[BorrowedFd
             "too many descriptors",
         ));
     }
-    let mut sent = loop {
-        match rustix::net::sendmsg(
-            &socket,
-            &[IoSlice::new(&bytes)],
-            &mut control,
-            SendFlags::NOSIGNAL,
-        ) {
-            Err(rustix::io::Errno::INTR) => (),
-            done => break done?,
-        }
-    };
+    let whole = [IoSlice::new(&bytes)];
+    let mut sent =
+        retry_on_intr(|| rustix::net::sendmsg(&socket, &whole, &mut control, SendFlags::NOSIGNAL))?;
     while sent < bytes.len() {
-        match rustix::net::send(&socket, &bytes[sent..], SendFlags::NOSIGNAL) {
-            Err(rustix::io::Errno::INTR) => (),
-            done => sent += done?,
-        }
+        sent += retry_on_intr(|| rustix::net::send(&socket, &bytes[sent..], SendFlags::NOSIGNAL))?;
     }
     Ok(())
 }
@@ -121,6 +114,13 @@ pub(crate) fn receive<T: DeserializeOwned>(socket: impl AsFd) -> io::Result<(T, 
     let mut body = vec![0; len];
     read_exact(&socket, &mut body, &mut fds)?;
     Ok((serde_json::from_slice(&body)?, fds))
+}
+
+/// Waits for an empty message, and returns its descriptor.
+pub(crate) fn receive_fd(socket: impl AsFd) -> io::Result<OwnedFd> {
+    let ((), mut fds) = receive(socket)?;
+    fds.pop()
+        .ok_or_else(|| io::Error::other("received no file descriptor"))
 }
 
 fn read_exact(socket: impl AsFd, buffer: &mut [u8], fds: &mut Vec<OwnedFd>) -> io::Result<()> {

@@ -353,6 +353,12 @@ fn enable(group: &Path) -> io::Result<String> {
     enabled()
 }
 
+/// Whether a path has only plain names, and so stays below the directory that it is joined to.
+pub(crate) fn only_descends(path: &Path) -> bool {
+    path.components()
+        .all(|part| matches!(part, std::path::Component::Normal(_)))
+}
+
 /// Creates a directory; returns whether it is new.
 fn make(dir: &Path) -> io::Result<bool> {
     match files::make_directory(dir) {
@@ -377,21 +383,11 @@ pub(crate) struct Cgroup {
 }
 
 impl Cgroup {
-    /// Creates the cgroup `relative` and its missing ancestors.
-    ///
-    /// # Errors
-    /// `Unsupported` when no cgroup may be used, with the reason.
-    pub fn create(relative: &str) -> io::Result<Self> {
-        let cgroup = Self::ours(relative)?;
-        cgroup.make()?;
-        Ok(cgroup)
-    }
-
     /// Returns the cgroup `relative` under our base; it need not exist. Uses only hierarchies that can limit
     /// something, because each one adds 5% to a start.
     ///
     /// # Errors
-    /// As [`Cgroup::create`].
+    /// `Unsupported` when no cgroup may be used, with the reason.
     pub fn ours(relative: &str) -> io::Result<Self> {
         Self::plan(relative, Origin::Base).map(Self::limiting)
     }
@@ -406,7 +402,7 @@ impl Cgroup {
     /// base.
     ///
     /// # Errors
-    /// As [`Cgroup::create`].
+    /// As [`Cgroup::ours`].
     pub fn at(path: &str) -> io::Result<Self> {
         match path.strip_prefix('/') {
             Some(below) => Self::plan(below, Origin::Root),
@@ -417,7 +413,7 @@ impl Cgroup {
     /// Returns the cgroup that a configuration requests, managed by systemd or by us. `name` is the default.
     ///
     /// # Errors
-    /// As [`Cgroup::create`].
+    /// As [`Cgroup::ours`].
     pub fn of(id: &str, spec: &Spec, name: &str, by_systemd: bool) -> io::Result<Self> {
         let path = spec.linux().as_ref().and_then(|l| l.cgroups_path().as_ref());
         let path = path.map(|path| path.to_string_lossy()).unwrap_or_default();
@@ -438,11 +434,7 @@ impl Cgroup {
         let from_top = origin == Origin::Root;
         let relative = Path::new(relative.trim_start_matches('/'));
         // An empty path would name the root cgroup, and thus every process on the machine.
-        if relative.as_os_str().is_empty()
-            || relative
-                .components()
-                .any(|c| !matches!(c, std::path::Component::Normal(_)))
-        {
+        if relative.as_os_str().is_empty() || !only_descends(relative) {
             return Err(invalid(format!(
                 "invalid cgroup path {relative:?}: it must be below the root cgroup, without \"..\""
             )));
@@ -452,11 +444,7 @@ impl Cgroup {
         }
         let base = base();
         let Some(first) = base.locations.first() else {
-            let reason = base
-                .available
-                .reason
-                .clone()
-                .unwrap_or_else(|| "no cgroups".into());
+            let reason = base.available.reason.as_deref().unwrap_or("no cgroups");
             return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
         };
         // With only a delegated subtree, an absolute path starts at that subtree too.
@@ -497,7 +485,7 @@ impl Cgroup {
         }
         let dir = top.join(path);
         let parent = dir.ancestors().skip(1).find(|parent| parent.exists());
-        if path.as_os_str().is_empty() || !parent.is_some_and(|p| p.starts_with(top) && writable(p)) {
+        if !parent.is_some_and(|p| p.starts_with(top) && writable(p)) {
             return Ok(None);
         }
         Ok(Some(Cgroup {
@@ -549,10 +537,7 @@ impl Cgroup {
             None => (None, text),
         };
         let relative = Path::new(path.trim_start_matches('/'));
-        if relative
-            .components()
-            .any(|c| !matches!(c, std::path::Component::Normal(_)))
-        {
+        if !only_descends(relative) {
             return Err(invalid(format!(
                 "bad sub cgroup path: {path} is not a sub cgroup path"
             )));
@@ -693,13 +678,10 @@ impl Cgroup {
         } else {
             "memory.oom_control"
         };
-        let Some(dir) = self.directory("memory") else {
-            return 0;
-        };
         // The count only names the reason of an exit. A cgroup that is gone has none.
-        let text = read(dir.join(file)).unwrap_or_default();
-        text.lines()
-            .find_map(|l| l.strip_prefix("oom_kill ")?.trim().parse().ok())
+        let counts = self.directory("memory").map(|dir| stats::table(&dir.join(file)));
+        counts
+            .and_then(|counts| counts.get("oom_kill").copied())
             .unwrap_or(0)
     }
 

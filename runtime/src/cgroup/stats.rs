@@ -160,29 +160,30 @@ impl WithMember for Value {
 
 /// Reads a number from a file; 0 if there is none.
 pub(super) fn number(path: &Path) -> u64 {
-    fs::read_to_string(path)
-        .ok()
-        .and_then(|text| text.trim().parse().ok())
-        .unwrap_or(0)
+    text(path).trim().parse().unwrap_or(0)
+}
+
+/// Reads a file; empty if there is none.
+fn text(path: &Path) -> String {
+    fs::read_to_string(path).unwrap_or_default()
 }
 
 /// Reads a limit; `max` is the largest number.
 fn limit(path: &Path) -> u64 {
-    match fs::read_to_string(path) {
-        Ok(text) if text.trim() == "max" => u64::MAX,
-        Ok(text) => text.trim().parse().unwrap_or(0),
-        Err(_) => 0,
+    match text(path).trim() {
+        "max" => u64::MAX,
+        number => number.parse().unwrap_or(0),
     }
 }
 
 fn numbers(path: &Path) -> Vec<u64> {
-    let text = fs::read_to_string(path).unwrap_or_default();
+    let text = text(path);
     text.split_whitespace().filter_map(|n| n.parse().ok()).collect()
 }
 
 /// Parses lines of a key and a number.
-fn table(path: &Path) -> BTreeMap<String, u64> {
-    let text = fs::read_to_string(path).unwrap_or_default();
+pub(super) fn table(path: &Path) -> BTreeMap<String, u64> {
+    let text = text(path);
     text.lines()
         .filter_map(|line| {
             let (key, value) = line.split_once(' ')?;
@@ -199,7 +200,7 @@ fn pids(dir: &Path) -> Value {
 
 /// Parses lines like `8:0 Read 123`.
 fn blkio_table(path: &Path) -> Vec<Value> {
-    let text = fs::read_to_string(path).unwrap_or_default();
+    let text = text(path);
     text.lines()
         .filter_map(|line| {
             let mut words = line.split_whitespace();
@@ -215,7 +216,7 @@ fn blkio_table(path: &Path) -> Vec<Value> {
 
 /// Parses lines like `8:0 rbytes=1 wbytes=2 …`.
 fn io_table(path: &Path, wanted: &[(&str, &str)]) -> Vec<Value> {
-    let text = fs::read_to_string(path).unwrap_or_default();
+    let text = text(path);
     let mut entries = Vec::new();
     for line in text.lines() {
         let Some((name, rest)) = line.split_once(' ') else {
@@ -269,12 +270,10 @@ fn pressure(path: &Path) -> Value {
 }
 
 fn cpuset(dir: &Path) -> Value {
-    let list = |file: &str| ranges(&fs::read_to_string(dir.join(file)).unwrap_or_default());
+    let list = |file: &str| ranges(&text(&dir.join(file)));
     let flag = |file: &str| number(&dir.join(file));
-    let level = fs::read_to_string(dir.join("cpuset.sched_relax_domain_level"))
-        .ok()
-        .and_then(|t| t.trim().parse::<i64>().ok())
-        .unwrap_or(0);
+    let level = text(&dir.join("cpuset.sched_relax_domain_level"));
+    let level: i64 = level.trim().parse().unwrap_or(0);
     compact(json!({"cpus": list("cpuset.cpus"), "mems": list("cpuset.mems")}))
         .with("cpu_exclusive", flag("cpuset.cpu_exclusive"))
         .with("mem_hardwall", flag("cpuset.mem_hardwall"))

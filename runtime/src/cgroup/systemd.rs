@@ -338,24 +338,19 @@ pub(super) fn limits(dir: &Path) -> Properties<'static> {
         ("cpuset.cpus", "AllowedCPUs"),
         ("cpuset.mems", "AllowedMemoryNodes"),
     ] {
-        limits.extend(text(file).and_then(|text| Some((name, Value::Bytes(bits(&text)?)))));
+        limits.extend(text(file).map(|text| (name, Value::Bytes(bits(&text)))));
     }
     limits
 }
 
 /// Converts a list like `0-2,8` to a bitmask, with 0 in the lowest bit of the first byte.
-fn bits(list: &str) -> Option<Vec<u8>> {
+fn bits(list: &str) -> Vec<u8> {
     let mut bits = Vec::new();
-    for range in list.split(',').filter(|range| !range.is_empty()) {
-        let (first, last) = range.split_once('-').unwrap_or((range, range));
-        for one in first.parse::<usize>().ok()?..=last.parse().ok()? {
-            if bits.len() <= one / 8 {
-                bits.resize(one / 8 + 1, 0);
-            }
-            bits[one / 8] |= 1 << (one % 8);
-        }
+    for one in super::stats::ranges(list).into_iter().map(usize::from) {
+        bits.resize(bits.len().max(one / 8 + 1), 0);
+        bits[one / 8] |= 1 << (one % 8);
     }
-    Some(bits)
+    bits
 }
 
 #[cfg(test)]

@@ -129,15 +129,8 @@ pub(super) struct Events {
 pub(super) struct Update {
     pub resources: Option<PathBuf>,
     pub blkio_weight: Option<u16>,
-    pub cpu_period: Option<u64>,
-    pub cpu_quota: Option<i64>,
-    pub cpu_burst: Option<u64>,
-    pub cpu_share: Option<u64>,
-    pub cpu_rt_period: Option<u64>,
-    pub cpu_rt_runtime: Option<i64>,
-    pub cpu_idle: Option<i64>,
-    pub cpuset_cpus: Option<String>,
-    pub cpuset_mems: Option<String>,
+    /// The CPU options, as the object `cpu` of the OCI resources.
+    pub cpu: serde_json::Value,
     pub memory: Option<String>,
     pub memory_reservation: Option<String>,
     pub memory_swap: Option<String>,
@@ -195,18 +188,21 @@ impl Exec {
 
 impl Update {
     fn of(given: &ParsedArgs) -> Result<Self, EarlyExit> {
+        let cpu = serde_json::json!({
+            "period": given.number::<u64>("cpu-period")?,
+            "quota": given.number::<i64>("cpu-quota")?,
+            "burst": given.number::<u64>("cpu-burst")?,
+            "shares": given.number::<u64>("cpu-share")?.or(given.number("cpu-shares")?),
+            "realtimePeriod": given.number::<u64>("cpu-rt-period")?,
+            "realtimeRuntime": given.number::<i64>("cpu-rt-runtime")?,
+            "idle": given.number::<i64>("cpu-idle")?,
+            "cpus": given.text("cpuset-cpus")?,
+            "mems": given.text("cpuset-mems")?,
+        });
         Ok(Update {
             resources: given.path("resources"),
             blkio_weight: given.number("blkio-weight")?,
-            cpu_period: given.number("cpu-period")?,
-            cpu_quota: given.number("cpu-quota")?,
-            cpu_burst: given.number("cpu-burst")?,
-            cpu_share: given.number("cpu-share")?.or(given.number("cpu-shares")?),
-            cpu_rt_period: given.number("cpu-rt-period")?,
-            cpu_rt_runtime: given.number("cpu-rt-runtime")?,
-            cpu_idle: given.number("cpu-idle")?,
-            cpuset_cpus: given.text("cpuset-cpus")?,
-            cpuset_mems: given.text("cpuset-mems")?,
+            cpu,
             memory: given.text("memory")?,
             memory_reservation: given.text("memory-reservation")?,
             memory_swap: given.text("memory-swap")?,
@@ -689,7 +685,7 @@ impl Command {
         let form = FORMS
             .iter()
             .find(|form| form.name == name)
-            .ok_or_else(|| EarlyExit::Unknown(format!("No help topic for '{name}'")))?;
+            .ok_or_else(|| help(program, name))?;
         let given = form.read(program, words)?;
         let id = || given.operand(0);
         Ok(match name {

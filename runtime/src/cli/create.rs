@@ -2,12 +2,12 @@
 
 use std::{
     fs, io,
-    os::fd::{AsFd, OwnedFd},
+    os::fd::OwnedFd,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use oci_spec::runtime::{Linux, LinuxDeviceCgroup, LinuxNamespaceType, LinuxResources, Mount, Process, Spec};
+use oci_spec::runtime::{Linux, LinuxDeviceCgroup, LinuxNamespaceType, LinuxResources, Mount, Spec};
 use rustix::fs::{Mode, OFlags};
 use skiff_sys::{path::straight_directory, process::Child};
 
@@ -127,8 +127,15 @@ fn make(store: &Store, args: &Create, all: &Args, start_mode: StartMode) -> io::
     let mut notes = Vec::new();
     super::step(all, || format!("loaded {:?}", bundle.join(&args.config)));
     check_terminal(&spec, args, detached)?;
-    if keep.listening > 0 {
-        keep.announce(&mut spec);
+    if keep.listening > 0
+        && let Some(process) = spec.process_mut()
+    {
+        // The listening sockets are announced as sd_listen_fds(3) expects.
+        let env = process.env_mut().get_or_insert_default();
+        env.extend([
+            format!("LISTEN_FDS={}", keep.listening),
+            "LISTEN_PID=1".to_owned(),
+        ]);
     }
     let cgroup = match Cgroup::of(&args.id, &spec, &store.cgroup_name(&args.id), all.by_systemd()) {
         _ if all.cgroup_manager == "disabled" => None,
@@ -145,15 +152,14 @@ fn make(store: &Store, args: &Create, all: &Args, start_mode: StartMode) -> io::
     let keyring = keyring::unique_name(&args.id)?;
     let entry = store.make(&args.id)?;
     super::step(all, || format!("created state directory {:?}", entry.dir()));
-    if let Some(cgroup) = &cgroup
-        && let Err(e) = check_vacant(cgroup)
-    {
-        entry.remove()?;
-        return Err(e);
-    }
-    if let Some(readiness) = Readiness::wanted(entry.dir())
-        && let Err(e) = readiness.prepare(&mut spec)
-    {
+    let readiness = Readiness::wanted(entry.dir());
+    let mut prepare = || {
+        cgroup.iter().try_for_each(check_vacant)?;
+        readiness
+            .iter()
+            .try_for_each(|readiness| readiness.prepare(&mut spec))
+    };
+    if let Err(e) = prepare() {
         entry.remove()?;
         return Err(e);
     }
@@ -174,7 +180,7 @@ fn make(store: &Store, args: &Create, all: &Args, start_mode: StartMode) -> io::
             && spec.hooks().is_none()
             && args.pid_file.is_none()
             && args.pidfd_socket.is_none()
-            && Readiness::wanted(entry.dir()).is_none(),
+            && readiness.is_none(),
     };
     let mut watch = None;
     let made = request.make(&spec, &mut notes, &mut watch);
@@ -243,19 +249,6 @@ struct InheritedFds {
     listening: u32,
 }
 
-impl InheritedFds {
-    /// Announces the listening sockets to the process, as sd_listen_fds(3) expects.
-    fn announce(self, spec: &mut Spec) {
-        if let Some(mut process) = spec.process().clone() {
-            let mut env = process.env().clone().unwrap_or_default();
-            env.push(format!("LISTEN_FDS={}", self.listening));
-            env.push("LISTEN_PID=1".to_owned());
-            process.set_env(Some(env));
-            spec.set_process(Some(process));
-        }
-    }
-}
-
 fn keep_descriptors(preserve: u32) -> io::Result<InheritedFds> {
     let number = |name: &str| std::env::var(name).ok()?.parse::<u32>().ok();
     let listening = match (number("LISTEN_PID"), number("LISTEN_FDS")) {
@@ -311,6 +304,11 @@ impl CreateRequest<'_> {
         }
         // Before the cgroup: `delete --force` finds the cgroup by it, whatever happens to us from here on.
         self.entry.save_first_config(spec)?;
+        let is_relayed = self.args.console_socket.is_none();
+        let terminal = spec
+            .process()
+            .as_ref()
+            .and_then(|process| Stdio::terminal(process, is_relayed));
         let mut plan = Plan {
             id: self.entry.id.clone(),
             spec: Arc::clone(spec),
@@ -324,7 +322,7 @@ impl CreateRequest<'_> {
             resources: Some(resources(&linux)),
             device_filters: Some(self.entry.device_filters()),
             seccomp,
-            stdio: stdio(spec.process().as_ref(), self.args.console_socket.is_none()),
+            stdio: terminal.unwrap_or(Stdio::Inherit),
             die_with_parent: false,
             no_pivot: self.args.no_pivot,
             keyring: (!self.args.no_new_keyring).then(|| self.keyring.clone()),
@@ -456,27 +454,10 @@ fn strip_rootfs_prefix(spec: &mut Arc<Spec>, rootfs: &Path) {
     if rootfs == Path::new("/") || !spec.mounts().iter().flatten().any(|m| below(m).is_some()) {
         return;
     }
-    let mut mounts = spec.mounts().clone().unwrap_or_default();
-    for mount in &mut mounts {
+    for mount in Arc::make_mut(spec).mounts_mut().iter_mut().flatten() {
         if let Some(below) = below(mount) {
             mount.set_destination(Path::new("/").join(below));
         }
-    }
-    Arc::make_mut(spec).set_mounts(Some(mounts));
-}
-
-/// Returns the stdio setup for a process. A terminal is `relayed` to our own streams, or sent to a console
-/// socket.
-pub(super) fn stdio(process: Option<&Process>, relayed: bool) -> Stdio {
-    let Some(process) = process.filter(|p| p.terminal().unwrap_or(false)) else {
-        return Stdio::Inherit;
-    };
-    let size = process.console_size();
-    Stdio::Terminal {
-        size: size
-            .map(|s| (s.width() as u16, s.height() as u16))
-            .filter(|s| *s != (0, 0)),
-        relayed,
     }
 }
 
@@ -568,21 +549,15 @@ fn open_namespace(kind: LinuxNamespaceType, path: &Path) -> io::Result<OwnedFd> 
     let fd = rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())
         .context(|| format!("open the {kind} namespace {path:?}"))?;
     // Source: config-linux.md, "namespaces": the runtime must refuse a path of another type.
-    let name = fs::read_link(format!(
-        "/proc/self/fd/{}",
-        std::os::fd::AsRawFd::as_raw_fd(&fd.as_fd())
-    ));
+    let name = fs::read_link(crate::rootfs::fd_path(&fd));
     let magic = rustix::fs::fstatfs(&fd)?.f_type;
     // If the name cannot be read, only the file system shows whether this is a namespace.
     let name = name.unwrap_or_default();
     let name = name.to_string_lossy();
     // A bind-mounted namespace shows its own path instead of a name like `net:[…]`.
     let other = name.contains(":[") && !name.starts_with(&format!("{kind}:["));
-    if magic != NSFS_MAGIC || other {
+    if magic != libc::NSFS_MAGIC || other {
         return Err(invalid(format!("{path:?} is not a {kind} namespace")));
     }
     Ok(fd)
 }
-
-/// Source: Linux, uapi/linux/magic.h.
-const NSFS_MAGIC: i64 = 0x6e73_6673;

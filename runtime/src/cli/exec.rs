@@ -7,13 +7,13 @@ use oci_spec::runtime::{Process, User};
 use super::{
     args::{self, Args},
     config, console,
-    create::{clamp_to_open_fds, stdio},
+    create::clamp_to_open_fds,
     foreground::Watch,
     store::Store,
 };
 use crate::{
     container::{
-        self, Agent,
+        self, Agent, Stdio,
         create::kill_and_reap,
         exec::{self, Request},
         hooks,
@@ -82,7 +82,7 @@ pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i
         target: saved.pid,
         target_started: saved.start_time,
         namespaces,
-        stdio: stdio(Some(&process), !args.detach),
+        stdio: Stdio::terminal(&process, !args.detach).unwrap_or(Stdio::Inherit),
         process,
         cgroup,
         exact_cgroup: !args.cgroup.is_empty(),
@@ -155,23 +155,19 @@ fn process(args: &args::Exec, own: Option<&Process>, warnings: &mut Vec<String>)
     if let Some(cwd) = &args.cwd {
         process.set_cwd(cwd.clone());
     }
-    let mut env = process.env().clone().unwrap_or_default();
+    let env = process.env_mut().get_or_insert_default();
     for pair in &args.env {
         // `--env` replaces an earlier value of the variable.
         let name = pair.split_once('=').map_or(pair.as_str(), |(name, _)| name);
         env.retain(|old| old.split_once('=').is_none_or(|(old, _)| old != name));
         env.push(pair.clone());
     }
-    process.set_env(Some(env));
     if let Some(user) = &args.user {
         process.set_user(parse_user(user, process.user())?);
     }
     if !args.additional_gids.is_empty() {
-        let mut user = process.user().clone();
-        let mut gids = user.additional_gids().clone().unwrap_or_default();
+        let gids = process.user_mut().additional_gids_mut().get_or_insert_default();
         gids.extend(&args.additional_gids);
-        user.set_additional_gids(Some(gids));
-        process.set_user(user);
     }
     if let Some(profile) = &args.apparmor {
         process.set_apparmor_profile(Some(profile.clone()));
@@ -217,9 +213,7 @@ fn inherit(process: &mut Process, own: &Process) {
         process.set_oom_score_adj(own.oom_score_adj());
     }
     if process.user().umask().is_none() {
-        let mut user = process.user().clone();
-        user.set_umask(own.user().umask());
-        process.set_user(user);
+        process.user_mut().set_umask(own.user().umask());
     }
     if process.rlimits().as_ref().is_none_or(Vec::is_empty) {
         process.set_rlimits(own.rlimits().clone());

@@ -68,10 +68,7 @@ impl Watch {
             let _ = screen.join();
         }
         drop(raw);
-        Ok(status
-            .exit_status()
-            .or(status.terminating_signal().map(|s| 128 + s))
-            .unwrap_or(255))
+        Ok(crate::container::exit_code(status))
     }
 
     fn relay(
@@ -89,10 +86,7 @@ impl Watch {
             if let Some(relay) = &*readiness {
                 polled.push(PollFd::from_borrowed_fd(relay.as_fd(), PollFlags::IN));
             }
-            match poll(&mut polled, None) {
-                Err(rustix::io::Errno::INTR) => continue,
-                done => done.context(|| "poll".into())?,
-            };
+            rustix::io::retry_on_intr(|| poll(&mut polled, None)).context(|| "poll".into())?;
             let ready: Vec<bool> = polled.iter().map(|p| !p.revents().is_empty()).collect();
             if ready.get(1) == Some(&true)
                 && let Some(relay) = &*readiness

@@ -150,7 +150,9 @@ fn report(args: &Args, error: &io::Error) {
         Command::Exec(_) => format!("exec failed: {text}"),
         _ => text,
     };
-    message(args.log.as_deref(), &args.log_format, "error", &text);
+    if args.log.is_some() {
+        log_message(args, "error", &text);
+    }
     if args.log.is_none() && args.log_format == "json" {
         eprintln!("{}", line(&args.log_format, "error", &text));
     } else {
@@ -211,19 +213,15 @@ fn step(args: &Args, text: impl FnOnce() -> String) {
 }
 
 fn log_message(args: &Args, level: &str, text: &str) {
-    match &args.log {
-        Some(log) => message(Some(log), &args.log_format, level, text),
-        None => eprintln!("{}", line(&args.log_format, level, text)),
-    }
-}
-
-fn message(log: Option<&Path>, format: &str, level: &str, text: &str) {
-    let Some(path) = log else { return };
-    // A log that cannot be written must not fail the operation. Errors go to standard error as well.
-    let Ok(mut file) = std::fs::OpenOptions::new().append(true).create(true).open(path) else {
+    let line = line(&args.log_format, level, text);
+    let Some(path) = &args.log else {
+        eprintln!("{line}");
         return;
     };
-    let _ = writeln!(file, "{}", line(format, level, text));
+    // A log that cannot be written must not fail the operation. Errors go to standard error as well.
+    if let Ok(mut file) = std::fs::OpenOptions::new().append(true).create(true).open(path) {
+        let _ = writeln!(file, "{line}");
+    }
 }
 
 fn line(format: &str, level: &str, text: &str) -> String {

@@ -8,8 +8,8 @@
 use std::{
     fs, io,
     os::{
-        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
-        unix::{ffi::OsStrExt, fs::PermissionsExt},
+        fd::{AsFd, AsRawFd, BorrowedFd},
+        unix::{ffi::OsStrExt, fs::PermissionsExt, net::UnixDatagram},
     },
     path::{Path, PathBuf},
 };
@@ -18,7 +18,8 @@ use oci_spec::runtime::{MountBuilder, Spec};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     fs::{Mode, OFlags},
-    net::{AddressFamily, SendFlags, SocketAddrUnix, SocketFlags, SocketType},
+    io::retry_on_intr,
+    net::{SendFlags, SocketAddrUnix},
 };
 
 use crate::error::{Context, invalid};
@@ -37,7 +38,7 @@ pub(super) struct Readiness {
 /// The relay's socket, from the start of the container until it is ready.
 #[derive(Debug)]
 pub(super) struct Relay {
-    socket: OwnedFd,
+    socket: UnixDatagram,
     manager: PathBuf,
     pid: u32,
 }
@@ -66,22 +67,14 @@ impl Readiness {
             .destination(&place)
             .typ("bind")
             .source(&self.dir)
-            .options(vec![
-                "bind".to_owned(),
-                "nosuid".into(),
-                "nodev".into(),
-                "noexec".into(),
-            ])
+            .options(["bind", "nosuid", "nodev", "noexec"].map(str::to_owned))
             .build()
             .map_err(|e| invalid(e.to_string()))?;
-        let mut mounts = spec.mounts().clone().unwrap_or_default();
-        mounts.push(mount);
-        spec.set_mounts(Some(mounts));
+        spec.mounts_mut().get_or_insert_default().push(mount);
         if let Some(process) = spec.process_mut() {
-            let mut env = process.env().clone().unwrap_or_default();
+            let env = process.env_mut().get_or_insert_default();
             env.retain(|pair| !pair.starts_with("NOTIFY_SOCKET="));
             env.push(format!("NOTIFY_SOCKET={}", place.join(NAME).display()));
-            process.set_env(Some(env));
         }
         Ok(())
     }
@@ -94,7 +87,7 @@ impl Readiness {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let dir = rustix::fs::open(&self.dir, flags, Mode::empty())?;
         let path = format!("/proc/self/fd/{}/{NAME}", dir.as_raw_fd());
-        let socket = datagram()?;
+        let socket = UnixDatagram::unbound()?;
         rustix::net::bind(&socket, &SocketAddrUnix::new(&path)?)
             .context(|| "bind the notify socket".into())?;
         // The service may run as any user.
@@ -128,7 +121,7 @@ impl Relay {
             [b'@', name @ ..] => SocketAddrUnix::new_abstract_name(name)?,
             path => SocketAddrUnix::new(path)?,
         };
-        let out = datagram()?;
+        let out = UnixDatagram::unbound()?;
         for message in ["READY=1".to_owned(), format!("MAINPID={}", self.pid)] {
             rustix::net::sendto(&out, message.as_bytes(), SendFlags::NOSIGNAL, &address)
                 .context(|| format!("send the readiness notification to {:?}", self.manager))?;
@@ -139,11 +132,8 @@ impl Relay {
     /// Drains the messages of a process that has exited.
     pub fn pass_on_rest(&self) -> io::Result<()> {
         let now = Timespec::default();
-        while poll(&mut [PollFd::new(&self.socket, PollFlags::IN)], Some(&now))? > 0 {
-            if self.pass_on()? {
-                break;
-            }
-        }
+        let has_message = || poll(&mut [PollFd::new(&self.socket, PollFlags::IN)], Some(&now));
+        while has_message()? > 0 && !self.pass_on()? {}
         Ok(())
     }
 
@@ -154,23 +144,11 @@ impl Relay {
                 PollFd::new(&self.socket, PollFlags::IN),
                 PollFd::new(&process, PollFlags::IN),
             ];
-            match poll(&mut polled, None) {
-                Err(rustix::io::Errno::INTR) => continue,
-                done => done.context(|| "wait for readiness".into())?,
-            };
+            retry_on_intr(|| poll(&mut polled, None)).context(|| "wait for readiness".into())?;
             let has_message = !polled[0].revents().is_empty();
             if (has_message && self.pass_on()?) || (!has_message && !polled[1].revents().is_empty()) {
                 return Ok(());
             }
         }
     }
-}
-
-fn datagram() -> io::Result<OwnedFd> {
-    Ok(rustix::net::socket_with(
-        AddressFamily::UNIX,
-        SocketType::DGRAM,
-        SocketFlags::CLOEXEC,
-        None,
-    )?)
 }

@@ -328,10 +328,7 @@ impl Entry {
     /// Compiles the seccomp profile, if any, through a cache that all containers share. The cache's name is
     /// not a valid container id.
     pub fn seccomp_filter(&self, spec: &Spec) -> io::Result<Option<Filter>> {
-        let Some(profile) = spec.linux().as_ref().and_then(|l| l.seccomp().as_ref()) else {
-            return Ok(None);
-        };
-        Filter::compile(profile, Some(&self.dir.with_file_name("@seccomp"))).map(Some)
+        Filter::for_spec(spec, Some(&self.dir.with_file_name("@seccomp")))
     }
 
     /// Returns the cache file of loaded device filters.
@@ -362,10 +359,7 @@ impl Entry {
 
     /// Connects to the waiting process.
     pub fn connect_gate(&self) -> io::Result<OwnedFd> {
-        let (_dir, address) = wire::address_in(&self.dir, GATE)?;
-        let socket = wire::socket(SocketFlags::empty())?;
-        rustix::net::connect(&socket, &address).context(|| format!("connect to {:?}", self.gate_path()))?;
-        Ok(socket)
+        wire::connect(&self.dir, GATE, SocketFlags::empty())
     }
 
     /// Connects to the waiting process in order to start it. No other caller can connect afterwards.

@@ -63,11 +63,7 @@ fn from_flags(args: &args::Update) -> io::Result<Value> {
     let limit = args.pids_limit.map(|limit| json!({"limit": limit}));
     Ok(json!({
         "blockIO": {"weight": args.blkio_weight},
-        "cpu": {
-            "period": args.cpu_period, "quota": args.cpu_quota, "burst": args.cpu_burst, "shares": args.cpu_share,
-            "realtimePeriod": args.cpu_rt_period, "realtimeRuntime": args.cpu_rt_runtime, "idle": args.cpu_idle,
-            "cpus": args.cpuset_cpus, "mems": args.cpuset_mems,
-        },
+        "cpu": args.cpu,
         "memory": {
             "limit": bytes(&args.memory)?,
             "reservation": bytes(&args.memory_reservation)?,
@@ -111,18 +107,14 @@ fn bytes(text: &str) -> io::Result<i64> {
         Some((at, unit)) if unit.is_ascii_alphabetic() => (&number[..at], Some(unit)),
         _ => (number, None),
     };
+    let invalid_size = || invalid(format!("invalid size: {text:?}"));
     let factor = match unit {
+        Some(unit) => 1024_f64.powi(1 + "kmgtp".find(unit).ok_or_else(invalid_size)? as i32),
         None => 1.0,
-        Some('k') => 1024.0,
-        Some('m') => 1024_f64.powi(2),
-        Some('g') => 1024_f64.powi(3),
-        Some('t') => 1024_f64.powi(4),
-        Some('p') => 1024_f64.powi(5),
-        Some(_) => return Err(invalid(format!("invalid size: {text:?}"))),
     };
     match number.trim().parse::<f64>() {
         Ok(number) if number >= 0.0 && number.is_finite() => Ok((number * factor) as i64),
-        _ => Err(invalid(format!("invalid size: {text:?}"))),
+        _ => Err(invalid_size()),
     }
 }
 

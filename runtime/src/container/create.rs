@@ -7,6 +7,7 @@ use std::{
 };
 
 use oci_spec::runtime::{LinuxIdMapping, LinuxNamespaceType, Mount};
+use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use skiff_sys::{
     idmap::{IdRange, write_id_maps},
     process::{Child, Forked},
@@ -14,7 +15,7 @@ use skiff_sys::{
 
 use super::{
     Agent, FromChild, Plan, ToChild,
-    fork::{fork_after, make_child},
+    fork::{fork_after, make_child, prefer_cgroup},
     hooks, init,
     net_devices::MovedDevices,
     network,
@@ -60,52 +61,51 @@ pub(crate) fn create(mut plan: Plan, meanwhile: impl FnOnce(&Child) -> bool) -> 
     if home.is_some() {
         plan.new &= !(libc::CLONE_NEWNET as u64);
     }
-    let mut is_cloned_into_cgroup = clone_target.is_some();
-    let mut forked = make(&plan, clone_target.as_ref().map(AsFd::as_fd));
-    if forked.is_err() && is_cloned_into_cgroup {
-        // Not every kernel or cgroup supports CLONE_INTO_CGROUP.
-        is_cloned_into_cgroup = false;
-        forked = make(&plan, None);
-    }
-    if let Ok(Forked::Child) = forked {
+    let (forked, is_cloned_into_cgroup) = prefer_cgroup(clone_target, |cgroup| make(&plan, cgroup))?;
+    let Forked::Parent(child) = forked else {
         drop(ours);
         let clone_info = init::CloneInfo {
             in_cgroup: is_cloned_into_cgroup,
             awaits_network: home.is_some(),
         };
-        init::run(&plan, clone_info, theirs);
-    }
-    let Forked::Parent(child) = forked? else {
-        unreachable!("the child does not return")
+        init::run(&plan, clone_info, theirs)
     };
     drop(theirs);
     let mut given = None;
-    let prepared =
-        prepare(&plan, &child, &ours, is_cloned_into_cgroup, home, &mut given).and_then(|deviations| {
-            let started = meanwhile(&child);
-            if started {
-                send_to_child(&ours, &ToChild::Start, &[])?;
-            }
-            Ok((ready(&plan, &child, &ours, deviations)?, started))
-        });
-    match prepared {
-        Ok((report, started)) => Ok(WaitingProcess {
-            started,
-            child,
-            gate: ours,
-            console: report.console,
-            mount_namespace: report.mount_namespace,
-            notes: report.notes,
-        }),
-        Err(e) => {
-            // Take the devices back before the kill, while their namespace still exists.
-            if let Some(given) = &mut given {
-                given.take_back();
-            }
-            kill_and_reap(&child);
-            Err(e)
+    let mut created = WaitingProcess {
+        child,
+        gate: ours,
+        console: None,
+        mount_namespace: None,
+        notes: Vec::new(),
+        started: false,
+    };
+    let prepared = prepare(
+        &plan,
+        &created.child,
+        &created.gate,
+        is_cloned_into_cgroup,
+        home,
+        &mut given,
+    )
+    .and_then(|deviations| {
+        created.started = meanwhile(&created.child);
+        if created.started {
+            send_to_child(&created.gate, &ToChild::Start, &[])?;
         }
+        ready(&plan, &mut created)?;
+        created.notes.extend(deviations);
+        Ok(())
+    });
+    if let Err(e) = prepared {
+        // Take the devices back before the kill, while their namespace still exists.
+        if let Some(given) = &mut given {
+            given.take_back();
+        }
+        kill_and_reap(&created.child);
+        return Err(e);
     }
+    Ok(created)
 }
 
 /// Tells a process with its own gate that it may outlive its creator, because other commands can find it.
@@ -116,6 +116,11 @@ pub(crate) fn keep(created: &WaitingProcess) -> io::Result<()> {
 /// Kills and reaps a child that is not wanted any more.
 pub(crate) fn kill_and_reap(child: &Child) {
     super::kill_if_running(&child.pidfd);
+    reap(child);
+}
+
+/// Waits for a child to exit.
+pub(super) fn reap(child: &Child) {
     // The wait fails if the child has been reaped already.
     let _ = rustix::process::waitid(
         rustix::process::WaitId::PidFd(child.pidfd.as_fd()),
@@ -167,11 +172,7 @@ fn prepare(
     home: Option<network::OriginalNetns>,
     given: &mut Option<MovedDevices>,
 ) -> io::Result<Vec<String>> {
-    rustix::net::sockopt::set_socket_timeout(
-        socket,
-        rustix::net::sockopt::Timeout::Recv,
-        Some(READY_TIMEOUT),
-    )?;
+    set_socket_timeout(socket, Timeout::Recv, Some(READY_TIMEOUT))?;
     if plan.new & libc::CLONE_NEWUSER as u64 != 0 {
         let linux = plan.spec.linux().as_ref();
         let uids = ranges(linux.and_then(|l| l.uid_mappings().as_deref()));
@@ -238,17 +239,10 @@ fn cgroup_owner(plan: &Plan, child: &Child) -> io::Result<Option<u32>> {
     Ok(owner)
 }
 
-/// The parts of [`WaitingProcess`] that the child sends during its setup.
-#[derive(Default)]
-struct Report {
-    console: Option<OwnedFd>,
-    mount_namespace: Option<OwnedFd>,
-    notes: Vec<String>,
-}
-
-/// Serves the child's requests until it is ready.
-fn ready(plan: &Plan, child: &Child, socket: &OwnedFd, mut deviations: Vec<String>) -> io::Result<Report> {
-    let mut report = Report::default();
+/// Serves the child's requests until it is ready, and adds what it sends to `created`.
+fn ready(plan: &Plan, created: &mut WaitingProcess) -> io::Result<()> {
+    let child = &created.child;
+    let socket = &created.gate;
     loop {
         let (message, fds) = wire::receive::<FromChild>(socket).map_err(|e| match e.kind() {
             io::ErrorKind::UnexpectedEof => {
@@ -263,7 +257,7 @@ fn ready(plan: &Plan, child: &Child, socket: &OwnedFd, mut deviations: Vec<Strin
         match message {
             FromChild::NeedHooks => {
                 // All mounts are done, and hooks may take arbitrarily long.
-                rustix::net::sockopt::set_socket_timeout(socket, rustix::net::sockopt::Timeout::Recv, None)?;
+                set_socket_timeout(socket, Timeout::Recv, None)?;
                 if let Some(all) = plan.spec.hooks() {
                     let state = plan.state("creating", child.pid);
                     #[allow(deprecated, reason = "prestart hooks must still run")]
@@ -279,11 +273,11 @@ fn ready(plan: &Plan, child: &Child, socket: &OwnedFd, mut deviations: Vec<Strin
                     .ok_or_else(|| io::Error::other("the mount request has no reply socket"))?;
                 wire::send(answer, &(), &[tree.as_fd()])?;
             }
-            FromChild::Console => report.console = fds.into_iter().next(),
-            FromChild::MountNamespace => report.mount_namespace = fds.into_iter().next(),
-            FromChild::Ready(mut notes) => {
-                notes.append(&mut deviations);
-                return Ok(Report { notes, ..report });
+            FromChild::Console => created.console = fds.into_iter().next(),
+            FromChild::MountNamespace => created.mount_namespace = fds.into_iter().next(),
+            FromChild::Ready(notes) => {
+                created.notes = notes;
+                return Ok(());
             }
             FromChild::Failed(failure) => return Err(failure.into()),
             FromChild::Listener => {

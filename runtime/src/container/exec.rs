@@ -16,9 +16,8 @@ use skiff_sys::process::{Child, Forked, clone3};
 use super::{
     Agent, FromChild, Groups, Stdio, ToChild,
     create::kill_and_reap,
-    fork::fork_after,
-    init, keyring, process,
-    schedule::{self, AffinityPhase},
+    fork::{fork_after, prefer_cgroup},
+    init, keyring, process, schedule,
 };
 use crate::{
     cgroup::{self, Cgroup},
@@ -143,26 +142,13 @@ pub(crate) fn exec(request: Request) -> io::Result<ExecutedProcess> {
         .cgroup
         .as_ref()
         .and_then(|cgroup| cgroup.clone_target().ok().flatten());
-    let mut is_cloned_into_cgroup = clone_target.is_some();
-
-    let mut forked = fork(
-        &request,
-        &target,
-        clone_target.as_ref().map(AsFd::as_fd),
-        &foreign,
-    );
-    if forked.is_err() && is_cloned_into_cgroup {
-        is_cloned_into_cgroup = false;
-        forked = fork(&request, &target, None, &foreign);
-    }
-    if let Ok(Forked::Child) = forked {
+    let (forked, is_cloned_into_cgroup) =
+        prefer_cgroup(clone_target, |cgroup| fork(&request, &target, cgroup, &foreign))?;
+    let Forked::Parent(child) = forked else {
         drop(ours);
-        run(&request, &target, &foreign, &theirs);
-    }
-    drop(theirs);
-    let Forked::Parent(child) = forked? else {
-        unreachable!("the child does not return")
+        run(&request, &target, &foreign, &theirs)
     };
+    drop(theirs);
     match prepare(&request, &child, &ours, is_cloned_into_cgroup) {
         Ok((console, notes)) => Ok(ExecutedProcess {
             child,
@@ -205,7 +191,7 @@ fn prepare(
     cloned_into_cgroup: bool,
 ) -> io::Result<(Option<OwnedFd>, Vec<String>)> {
     let affinity = request.process.exec_cpu_affinity().as_ref();
-    schedule::affinity(affinity, AffinityPhase::Initial, child.pid)?;
+    schedule::affinity(affinity.and_then(|cpus| cpus.initial().as_deref()), child.pid)?;
     let mut tasks_files = Vec::new();
     if let Some(cgroup) = &request.cgroup
         && !cloned_into_cgroup
@@ -247,7 +233,6 @@ fn run(request: &Request, target: &OwnedFd, foreign: &[(&'static str, Ns)], sock
     }));
     let error = match done {
         Ok(Err(e)) => e,
-        Ok(Ok(never)) => match never {},
         Err(_) => io::Error::other("the exec process panicked during setup"),
     };
     // If the parent is gone, nobody is left to tell.
@@ -266,15 +251,11 @@ fn become_process(
     };
     cgroup::enter(&tasks_files)?;
     drop(tasks_files);
-    if request.process.exec_cpu_affinity().is_none() {
-        schedule::all_processors()?;
-    }
     // Entering a cpuset has changed the affinity.
-    schedule::affinity(
-        request.process.exec_cpu_affinity().as_ref(),
-        AffinityPhase::Final,
-        0,
-    )?;
+    match request.process.exec_cpu_affinity() {
+        Some(cpus) => schedule::affinity(cpus.cpu_affinity_final().as_deref(), 0)?,
+        None => schedule::all_processors()?,
+    }
     let mut notes = Vec::new();
     process::early(&request.process, &mut notes)?;
     // If the link cannot be read, the container's user namespace counts as another one, and is joined.

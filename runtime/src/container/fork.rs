@@ -13,7 +13,10 @@ use skiff_sys::{
     process::{Child, Forked, clone3, clone3_sibling, exit, fork},
 };
 
-use super::{create::kill_and_reap, process};
+use super::{
+    create::{kill_and_reap, reap},
+    process,
+};
 use crate::{
     error::{Context, Failure},
     wire,
@@ -48,6 +51,20 @@ pub(crate) fn make_child(namespaces: u64, cgroup: Option<BorrowedFd<'_>>) -> io:
         set_dumpable_behavior(DumpableBehavior::Dumpable)?;
     }
     forked
+}
+
+/// Calls `clone` with the cgroup and, if that fails, without it, because not every kernel or cgroup supports
+/// `CLONE_INTO_CGROUP`. Also returns whether the child starts in the cgroup.
+pub(super) fn prefer_cgroup(
+    cgroup: Option<OwnedFd>,
+    clone: impl Fn(Option<BorrowedFd<'_>>) -> io::Result<Forked>,
+) -> io::Result<(Forked, bool)> {
+    if let Some(cgroup) = cgroup
+        && let Ok(forked) = clone(Some(cgroup.as_fd()))
+    {
+        return Ok((forked, true));
+    }
+    Ok((clone(None)?, false))
 }
 
 /// Creates a user namespace with these UID and GID maps, and the namespaces `others` that it owns. A process
@@ -119,11 +136,7 @@ pub(crate) fn fork_after(
     };
     drop(theirs);
     let answer = wire::receive::<Result<u32, Failure>>(&ours);
-    // The wait only reaps the helper, whose answer has the result.
-    let _ = rustix::process::waitid(
-        rustix::process::WaitId::PidFd(helper.pidfd.as_fd()),
-        rustix::process::WaitIdOptions::EXITED,
-    );
+    reap(&helper);
     let (pid, fds) = answer.context(|| "enter a PID namespace".into())?;
     let pid = pid?;
     let pidfd = fds

@@ -53,10 +53,7 @@ pub(crate) fn inside(hooks: &Option<Vec<Hook>>, environment: &[String]) -> Optio
 
 /// Runs the hooks of one kind in order; the first that fails is the error.
 pub(crate) fn run(kind: &str, hooks: &Option<Vec<Hook>>, state: &Value) -> io::Result<()> {
-    match failures(kind, hooks, state).next() {
-        None => Ok(()),
-        Some(e) => Err(e),
-    }
+    failures(kind, hooks, state).next().map_or(Ok(()), Err)
 }
 
 /// Runs the hooks of one kind lazily and in order, yielding an error for each that fails.

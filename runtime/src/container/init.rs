@@ -19,7 +19,7 @@ use super::{
 use crate::{
     cgroup::{self, hierarchy},
     error::{Context, Failure, invalid},
-    rootfs::{self, Cgroups, EnterOptions, Membership, Root},
+    rootfs::{self, Cgroups, EnterOptions, Root},
     supervisor::RootFs,
     wire,
 };
@@ -173,7 +173,7 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
     } else {
         setup.enter_network()?;
     }
-    root.show_cgroups(Membership::new(|| setup.join_cgroup()));
+    root.join_cgroup_with(|| setup.join_cgroup());
     setup.populate_root(&mut root)?;
     // Entering the network namespace and the cgroup must precede anything that the container runs.
     root.enter_network()?;
@@ -429,10 +429,7 @@ fn ask_for_mount(creator: &OwnedFd, at: usize) -> io::Result<OwnedFd> {
     let (ours, theirs) = wire::pair()?;
     wire::send(creator, &FromChild::NeedMount(at), &[theirs.as_fd()])?;
     drop(theirs);
-    let ((), fds) = wire::receive(&ours)?;
-    fds.into_iter()
-        .next()
-        .ok_or_else(|| io::Error::other("received no mount file descriptor"))
+    wire::receive_fd(&ours)
 }
 
 /// Makes this process die with its creator. In a shared mount namespace, anything that it mounted afterwards
@@ -527,7 +524,7 @@ pub(crate) fn become_root(user: Option<&User>, groups: Groups) -> io::Result<()>
 /// Creates a time namespace and enters it. (Newer kernels do the latter at the exec; others, as 6.1, put only
 /// children there.)
 fn time_namespace(linux: &Linux) -> io::Result<()> {
-    nix::sched::unshare(CloneFlags::from_bits_retain(skiff_sys::process::NEWTIME as i32))
+    nix::sched::unshare(CloneFlags::from_bits_retain(libc::CLONE_NEWTIME))
         .context(|| "unshare the time namespace".into())?;
     let mut text = String::new();
     for (clock, offset) in linux.time_offsets().iter().flatten() {
@@ -560,10 +557,7 @@ pub(crate) fn set_sysctl(key: &str, value: &str) -> io::Result<()> {
             .collect(),
         _ => key.to_owned(),
     };
-    if Path::new(&path)
-        .components()
-        .any(|c| !matches!(c, std::path::Component::Normal(_)))
-    {
+    if !cgroup::only_descends(path.as_ref()) {
         return Err(invalid(format!("sysctl {key:?}")));
     }
     write_sysctl(&Path::new("/proc/sys").join(path), value)

@@ -49,7 +49,7 @@ use std::{
     sync::Arc,
 };
 
-use oci_spec::runtime::{Linux, LinuxNamespace, LinuxNamespaceType, LinuxResources, Spec};
+use oci_spec::runtime::{Linux, LinuxNamespace, LinuxNamespaceType, LinuxResources, Process, Spec};
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
@@ -139,6 +139,17 @@ pub(crate) enum Stdio {
     Inherit,
 }
 
+impl Stdio {
+    /// Returns the terminal that a process asks for, if any.
+    pub fn terminal(process: &Process, relayed: bool) -> Option<Self> {
+        let size = process
+            .console_size()
+            .map(|size| (size.width() as u16, size.height() as u16));
+        let size = size.filter(|size| *size != (0, 0));
+        (process.terminal() == Some(true)).then_some(Self::Terminal { size, relayed })
+    }
+}
+
 /// Returns the `linux` section of a configuration. A missing section requests nothing, not even namespaces,
 /// whereas the type's `Default` is an example configuration.
 pub(crate) fn linux(spec: &Spec) -> Cow<'_, Linux> {
@@ -152,6 +163,12 @@ pub(crate) fn linux(spec: &Spec) -> Cow<'_, Linux> {
 /// exited already.
 pub(crate) fn kill_if_running(pidfd: impl std::os::fd::AsFd) {
     let _ = skiff_sys::process::pidfd_signal(pidfd.as_fd(), libc::SIGKILL);
+}
+
+/// Returns the exit code of a process, or 128 plus the signal that killed it.
+pub(crate) fn exit_code(status: rustix::process::WaitStatus) -> i32 {
+    let by_signal = status.terminating_signal().map(|signal| 128 + signal);
+    status.exit_status().or(by_signal).unwrap_or(255)
 }
 
 /// Whether a configuration asks for a new namespace of this kind, not for one to join.

@@ -7,7 +7,7 @@
 use std::{
     collections::HashMap,
     io,
-    os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
+    os::fd::{AsRawFd, OwnedFd},
 };
 
 use libc::NETLINK_ROUTE;
@@ -22,20 +22,14 @@ use netlink_packet_route::{
 };
 use netlink_sys::{Socket, SocketAddr};
 use oci_spec::runtime::LinuxNetDevice;
-use rustix::{
-    fs::{Mode, OFlags},
-    thread::{LinkNameSpaceType, move_into_link_name_space},
-};
 
+use super::network;
 use crate::error::{Context, invalid};
-
-/// The maximum length of a device name, including its NUL. Source: linux/if.h, IFNAMSIZ.
-const IFNAMSIZ: usize = 16;
 
 /// Whether the kernel accepts this device name. Source: dev_valid_name in Linux, net/core/dev.c.
 pub(crate) fn valid_name(name: &str) -> bool {
     !matches!(name, "" | "." | "..")
-        && name.len() < IFNAMSIZ
+        && name.len() < libc::IFNAMSIZ
         && !name
             .chars()
             .any(|c| matches!(c, '/' | ':') || c.is_ascii_whitespace() || c.is_control())
@@ -99,21 +93,18 @@ struct NetlinkNamespace {
 impl NetlinkNamespace {
     fn here() -> io::Result<Self> {
         Ok(NetlinkNamespace {
-            namespace: own_namespace()?,
+            namespace: network::current()?,
             socket: socket()?,
         })
     }
 
     /// Enters `namespace` only to create the socket, which stays bound to it.
     fn enter(namespace: OwnedFd) -> io::Result<Self> {
-        let own = own_namespace()?;
-        let join = |to: BorrowedFd<'_>| {
-            move_into_link_name_space(to, Some(LinkNameSpaceType::Network))
-                .context(|| "join a network namespace".into())
-        };
-        join(namespace.as_fd())?;
+        let own = network::current()?;
+        let join = |to| network::enter(to).context(|| "join a network namespace".into());
+        join(&namespace)?;
         let made = socket();
-        join(own.as_fd())?;
+        join(&own)?;
         Ok(NetlinkNamespace {
             namespace,
             socket: made?,
@@ -282,12 +273,6 @@ fn is_kept(address: &AddressMessage) -> bool {
             matches!(attribute, AddressAttribute::Flags(flags) if flags.contains(AddressFlags::Permanent))
         });
     permanent && address.header.scope == AddressScope::Universe
-}
-
-fn own_namespace() -> io::Result<OwnedFd> {
-    let flags = OFlags::RDONLY | OFlags::CLOEXEC;
-    rustix::fs::open("/proc/self/ns/net", flags, Mode::empty())
-        .context(|| "open this process's network namespace".into())
 }
 
 fn socket() -> io::Result<Socket> {

@@ -17,16 +17,6 @@ use crate::error::Context;
 #[derive(Debug)]
 pub(super) struct OriginalNetns(OwnedFd);
 
-/// Moves the calling thread into a new network namespace, meant for another process, and optionally brings
-/// loopback up.
-fn make(with_loopback: bool) -> io::Result<()> {
-    nix::sched::unshare(CloneFlags::CLONE_NEWNET).context(|| "create a network namespace".into())?;
-    if with_loopback {
-        loopback_up()?;
-    }
-    Ok(())
-}
-
 impl OriginalNetns {
     /// Returns `None` if the namespace must be created with the process (its user namespace must own it, or
     /// host devices move into it), or if we lack the privilege to return.
@@ -46,7 +36,9 @@ impl OriginalNetns {
 
     /// Creates a namespace, optionally brings loopback up, and returns to the original one.
     pub fn make(&self, with_loopback: bool) -> io::Result<OwnedFd> {
-        let made = make(with_loopback).and_then(|()| current());
+        nix::sched::unshare(CloneFlags::CLONE_NEWNET).context(|| "create a network namespace".into())?;
+        let configured = if with_loopback { loopback_up() } else { Ok(()) };
+        let made = configured.and_then(|()| current());
         enter(&self.0).context(|| "return to the original network namespace".into())?;
         made
     }
@@ -66,6 +58,6 @@ pub(super) fn enter(namespace: &OwnedFd) -> io::Result<()> {
 }
 
 /// Opens the calling thread's network namespace.
-fn current() -> io::Result<OwnedFd> {
+pub(super) fn current() -> io::Result<OwnedFd> {
     super::open_namespace("thread-self", "net")
 }

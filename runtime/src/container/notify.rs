@@ -53,9 +53,7 @@ impl Agent {
 
 /// Connects to a Unix socket and sends `text` with a descriptor.
 pub(crate) fn send_descriptor(path: &std::path::Path, text: &[u8], fd: &OwnedFd) -> io::Result<()> {
-    let address = rustix::net::SocketAddrUnix::new(path)?;
-    let stream = crate::wire::socket(rustix::net::SocketFlags::empty())?;
-    rustix::net::connect(&stream, &address).context(|| format!("connect to {path:?}"))?;
+    let stream = std::os::unix::net::UnixStream::connect(path).context(|| format!("connect to {path:?}"))?;
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     let fds = [fd.as_fd()];

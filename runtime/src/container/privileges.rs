@@ -2,6 +2,7 @@
 
 use std::{collections::HashSet, io, path::Path};
 
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use oci_spec::runtime::{
     Capabilities, Capability, LinuxCapabilities, PosixRlimit, PosixRlimitType, Process, User,
 };
@@ -17,12 +18,12 @@ use crate::{
 /// Sets resource limits. Without CAP_SYS_RESOURCE, a hard limit above ours is clamped to ours, with a note.
 pub(super) fn rlimits(limits: &[PosixRlimit], notes: &mut Vec<String>) -> io::Result<()> {
     for limit in limits {
-        let resource = nix_resource(limit.typ()) as u32;
-        match skiff_sys::process::set_rlimit(resource, limit.soft(), limit.hard()) {
-            Err(e) if e.raw_os_error() == Some(libc::EPERM) => {
-                let (_, hard) = nix::sys::resource::getrlimit(nix_resource(limit.typ()))?;
+        let resource = nix_resource(limit.typ());
+        match setrlimit(resource, limit.soft(), limit.hard()) {
+            Err(nix::errno::Errno::EPERM) => {
+                let (_, hard) = getrlimit(resource)?;
                 let soft = limit.soft().min(hard);
-                skiff_sys::process::set_rlimit(resource, soft, hard.min(limit.hard()))
+                setrlimit(resource, soft, hard.min(limit.hard()))
                     .context(|| format!("set {}", limit.typ()))?;
                 notes.push(format!(
                     "{} is {soft}, not {}: the hard limit may not be raised",
@@ -36,25 +37,24 @@ pub(super) fn rlimits(limits: &[PosixRlimit], notes: &mut Vec<String>) -> io::Re
     Ok(())
 }
 
-fn nix_resource(typ: PosixRlimitType) -> nix::sys::resource::Resource {
-    use nix::sys::resource::Resource as R;
+fn nix_resource(typ: PosixRlimitType) -> Resource {
     match typ {
-        PosixRlimitType::RlimitCpu => R::RLIMIT_CPU,
-        PosixRlimitType::RlimitFsize => R::RLIMIT_FSIZE,
-        PosixRlimitType::RlimitData => R::RLIMIT_DATA,
-        PosixRlimitType::RlimitStack => R::RLIMIT_STACK,
-        PosixRlimitType::RlimitCore => R::RLIMIT_CORE,
-        PosixRlimitType::RlimitRss => R::RLIMIT_RSS,
-        PosixRlimitType::RlimitNproc => R::RLIMIT_NPROC,
-        PosixRlimitType::RlimitNofile => R::RLIMIT_NOFILE,
-        PosixRlimitType::RlimitMemlock => R::RLIMIT_MEMLOCK,
-        PosixRlimitType::RlimitAs => R::RLIMIT_AS,
-        PosixRlimitType::RlimitLocks => R::RLIMIT_LOCKS,
-        PosixRlimitType::RlimitSigpending => R::RLIMIT_SIGPENDING,
-        PosixRlimitType::RlimitMsgqueue => R::RLIMIT_MSGQUEUE,
-        PosixRlimitType::RlimitNice => R::RLIMIT_NICE,
-        PosixRlimitType::RlimitRtprio => R::RLIMIT_RTPRIO,
-        PosixRlimitType::RlimitRttime => R::RLIMIT_RTTIME,
+        PosixRlimitType::RlimitCpu => Resource::RLIMIT_CPU,
+        PosixRlimitType::RlimitFsize => Resource::RLIMIT_FSIZE,
+        PosixRlimitType::RlimitData => Resource::RLIMIT_DATA,
+        PosixRlimitType::RlimitStack => Resource::RLIMIT_STACK,
+        PosixRlimitType::RlimitCore => Resource::RLIMIT_CORE,
+        PosixRlimitType::RlimitRss => Resource::RLIMIT_RSS,
+        PosixRlimitType::RlimitNproc => Resource::RLIMIT_NPROC,
+        PosixRlimitType::RlimitNofile => Resource::RLIMIT_NOFILE,
+        PosixRlimitType::RlimitMemlock => Resource::RLIMIT_MEMLOCK,
+        PosixRlimitType::RlimitAs => Resource::RLIMIT_AS,
+        PosixRlimitType::RlimitLocks => Resource::RLIMIT_LOCKS,
+        PosixRlimitType::RlimitSigpending => Resource::RLIMIT_SIGPENDING,
+        PosixRlimitType::RlimitMsgqueue => Resource::RLIMIT_MSGQUEUE,
+        PosixRlimitType::RlimitNice => Resource::RLIMIT_NICE,
+        PosixRlimitType::RlimitRtprio => Resource::RLIMIT_RTPRIO,
+        PosixRlimitType::RlimitRttime => Resource::RLIMIT_RTTIME,
     }
 }
 

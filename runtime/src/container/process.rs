@@ -325,9 +325,6 @@ impl Program {
     }
 }
 
-/// Source: Linux, uapi/linux/magic.h.
-const DEVPTS_SUPER_MAGIC: i64 = 0x1cd1;
-
 /// Opens a new terminal of the devpts at `/dev/pts` below `root`.
 fn open_master(root: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let open = |path: &str, flags| skiff_sys::path::open_in_root(root, Path::new(path), flags, Mode::empty());
@@ -345,7 +342,7 @@ fn open_master(root: BorrowedFd<'_>) -> io::Result<OwnedFd> {
         return Ok(master);
     }
     let master = opened.context(|| "open /dev/pts/ptmx in the container".into())?;
-    if rustix::fs::fstatfs(&master)?.f_type as i64 != DEVPTS_SUPER_MAGIC {
+    if rustix::fs::fstatfs(&master)?.f_type != libc::DEVPTS_SUPER_MAGIC {
         return Err(invalid("/dev/pts in the container is not a devpts mount"));
     }
     Ok(master)

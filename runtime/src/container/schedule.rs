@@ -3,9 +3,9 @@
 use std::io;
 
 use oci_spec::runtime::{
-    ExecCPUAffinity, IOPriorityClass, LinuxIOPriority, LinuxMemoryPolicy, LinuxPersonality,
-    LinuxPersonalityDomain, LinuxSchedulerFlag, LinuxSchedulerPolicy, MemoryPolicyFlagType,
-    MemoryPolicyModeType, Process, Scheduler, Spec,
+    IOPriorityClass, LinuxIOPriority, LinuxMemoryPolicy, LinuxPersonality, LinuxPersonalityDomain,
+    LinuxSchedulerFlag, LinuxSchedulerPolicy, MemoryPolicyFlagType, MemoryPolicyModeType, Process, Scheduler,
+    Spec,
 };
 use skiff_sys::schedule;
 
@@ -14,7 +14,7 @@ use crate::error::{Context, invalid};
 /// Applies `scheduler` and `ioPriority` to this process.
 pub(super) fn process(process: &Process) -> io::Result<()> {
     if let Some(scheduler) = process.scheduler() {
-        schedule::set_scheduler(&attributes(scheduler)).context(|| match scheduler.policy() {
+        schedule::set_scheduler(attributes(scheduler)).context(|| match scheduler.policy() {
             // The kernel requires an affinity of all CPUs for this policy. Source: sched_setattr(2), EPERM.
             LinuxSchedulerPolicy::SchedDeadline => {
                 "set the scheduler (a deadline for the process scheduler can't be used together with AllowedCPUs)".into()
@@ -28,7 +28,7 @@ pub(super) fn process(process: &Process) -> io::Result<()> {
     Ok(())
 }
 
-fn attributes(scheduler: &Scheduler) -> schedule::Scheduler {
+fn attributes(scheduler: &Scheduler) -> libc::sched_attr {
     let policy = match scheduler.policy() {
         LinuxSchedulerPolicy::SchedOther => 0,
         LinuxSchedulerPolicy::SchedFifo => 1,
@@ -52,14 +52,15 @@ fn attributes(scheduler: &Scheduler) -> schedule::Scheduler {
             LinuxSchedulerFlag::SchedFlagUtilClampMax => 0x40,
         })
         .sum();
-    schedule::Scheduler {
-        policy,
-        flags,
-        nice: scheduler.nice().unwrap_or(0),
-        priority: scheduler.priority().unwrap_or(0) as u32,
-        runtime: scheduler.runtime().unwrap_or(0),
-        deadline: scheduler.deadline().unwrap_or(0),
-        period: scheduler.period().unwrap_or(0),
+    libc::sched_attr {
+        size: 0,
+        sched_policy: policy,
+        sched_flags: flags,
+        sched_nice: scheduler.nice().unwrap_or(0),
+        sched_priority: scheduler.priority().unwrap_or(0) as u32,
+        sched_runtime: scheduler.runtime().unwrap_or(0),
+        sched_deadline: scheduler.deadline().unwrap_or(0),
+        sched_period: scheduler.period().unwrap_or(0),
     }
 }
 
@@ -169,36 +170,23 @@ fn list(text: &str) -> Result<Vec<usize>, String> {
 
 /// Resets the affinity that was inherited from the creator to all CPUs of the cgroup.
 pub(super) fn all_processors() -> io::Result<()> {
-    let mut set = nix::sched::CpuSet::new();
-    for cpu in 0..nix::sched::CpuSet::count() {
-        set.set(cpu)?;
-    }
-    nix::sched::sched_setaffinity(nix::unistd::Pid::from_raw(0), &set)
-        .context(|| "reset the CPU affinity".into())
+    set_affinity(0, 0..nix::sched::CpuSet::count()).context(|| "reset the CPU affinity".into())
 }
 
-/// The phase in which an affinity applies: before or after the process enters the container's cgroup.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum AffinityPhase {
-    Initial,
-    Final,
-}
-
-/// Applies `execCPUAffinity` to process `pid` (0: this one).
-pub(super) fn affinity(affinity: Option<&ExecCPUAffinity>, when: AffinityPhase, pid: u32) -> io::Result<()> {
-    let list = affinity.and_then(|a| match when {
-        AffinityPhase::Initial => a.initial().as_deref(),
-        AffinityPhase::Final => a.cpu_affinity_final().as_deref(),
-    });
+/// Applies one CPU list of `execCPUAffinity` to process `pid` (0: this one).
+pub(super) fn affinity(list: Option<&str>, pid: u32) -> io::Result<()> {
     let Some(list) = list.filter(|list| !list.is_empty()) else {
         return Ok(());
     };
+    set_affinity(pid, processors(list)?).context(|| format!("set the CPU affinity {list:?}"))
+}
+
+fn set_affinity(pid: u32, cpus: impl IntoIterator<Item = usize>) -> nix::Result<()> {
     let mut set = nix::sched::CpuSet::new();
-    for cpu in processors(list)? {
+    for cpu in cpus {
         set.set(cpu)?;
     }
     nix::sched::sched_setaffinity(nix::unistd::Pid::from_raw(pid as i32), &set)
-        .context(|| format!("set the CPU affinity {list:?}"))
 }
 
 #[cfg(test)]

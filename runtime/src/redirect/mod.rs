@@ -123,9 +123,6 @@ fn run(settings: &Redirect, link: &OwnedFd, supervisor: i32, socket: RawFd) -> i
         Err(error) => return wire::send(link, &Err::<(), _>(Failure::from(error)), &[]),
     };
     wire::send(link, &Ok::<_, Failure>(()), &[])?;
-    let listener = wire::receive::<()>(link)?
-        .1
-        .pop()
-        .ok_or(io::ErrorKind::InvalidData)?;
+    let listener = wire::receive_fd(link)?;
     server::serve(settings, link, &listener, host)
 }

@@ -131,9 +131,6 @@ impl Server<'_> {
         reply.set_read_timeout(Some(SUPERVISOR_TIMEOUT))?;
         wire::send(self.supervisor, &kind, &[theirs.as_fd()])?;
         drop(theirs);
-        Ok(wire::receive::<()>(&reply)?
-            .1
-            .pop()
-            .ok_or(io::ErrorKind::InvalidData)?)
+        wire::receive_fd(&reply)
     }
 }

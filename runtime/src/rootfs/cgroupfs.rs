@@ -13,7 +13,7 @@ use skiff_sys::{
     path::{Kind, make_in_root},
 };
 
-use super::{Cgroups, Depth, Root, fd_path, mounts, options::Options};
+use super::{Depth, Root, fd_path, mounts, options::Options};
 use crate::{
     cgroup::hierarchy::{Hierarchy, TOP},
     error::Context,
@@ -22,13 +22,10 @@ use crate::{
 impl Root<'_> {
     /// Mounts what a mount of type `cgroup` stands for on this host.
     pub(super) fn cgroup(&mut self, destination: &Path, options: &Options) -> io::Result<()> {
-        let known = match &mut self.membership {
-            Some(membership) => membership.known()?.clone(),
-            None => Cgroups::default(),
-        };
+        self.join_cgroup()?;
+        let known = self.cgroups.clone();
         let own = known.hierarchies;
         let bind = Options {
-            bind: true,
             set: options.set,
             clear: options.clear,
             ..Default::default()
@@ -44,13 +41,7 @@ impl Root<'_> {
             return match new {
                 Ok(tree) => {
                     let target = make_in_root(self.fd.as_fd(), destination, Kind::Directory)?;
-                    mount_setattr(
-                        tree.as_fd(),
-                        &MountAttr {
-                            set: options.set,
-                            ..Default::default()
-                        },
-                    )?;
+                    mounts::attributes(&tree, options.set, 0, Depth::Single)?;
                     super::attach(&tree, &target)
                 }
                 Err(_) => self.bind(&v2.directory(), destination, &bind),

@@ -151,10 +151,9 @@ impl Root<'_> {
                             OFlags::PATH | OFlags::NOFOLLOW,
                             Mode::empty(),
                         )?;
-                        let link = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&node));
                         let uid = rustix::fs::Uid::from_raw(uid);
                         let gid = rustix::fs::Gid::from_raw(gid);
-                        rustix::fs::chown(&link, Some(uid), Some(gid))?;
+                        rustix::fs::chown(super::fd_path(&node), Some(uid), Some(gid))?;
                     }
                     return Ok(());
                 }
@@ -164,33 +163,23 @@ impl Root<'_> {
             }
             // The kernel also returns these errors if the node already exists.
             Err(rustix::io::Errno::PERM | rustix::io::Errno::EXIST | rustix::io::Errno::ROFS) => {
-                let found = self.existing(device.path)?;
-                let kind = found.map(|found| FileType::from_raw_mode(found.st_mode));
-                match (found, kind) {
-                    (Some(found), Some(kind))
-                        if kind == device.kind && (found.st_rdev == number || kind == FileType::Fifo) =>
-                    {
+                if let Some(found) = self.existing(device.path)? {
+                    let kind = FileType::from_raw_mode(found.st_mode);
+                    if kind == device.kind && (found.st_rdev == number || kind == FileType::Fifo) {
                         return Ok(());
                     }
                     // Source: config-linux.md, "devices". An empty file may be what an earlier container
                     // bound the device to.
-                    (Some(found), Some(kind))
-                        if device.owner.is_some() && (kind != FileType::RegularFile || found.st_size > 0) =>
-                    {
+                    if device.owner.is_some() && (kind != FileType::RegularFile || found.st_size > 0) {
                         return Err(invalid("a different file already exists at that path"));
                     }
-                    _ => (),
                 }
             }
             Err(e) => return Err(e.into()),
         }
         // Bound from the host, where it must be the same device.
         let host = host_device(device)?;
-        let options = Options {
-            bind: true,
-            ..Default::default()
-        };
-        self.bind(&host, device.path, &options)
+        self.bind(&host, device.path, &Options::default())
     }
 
     fn existing(&self, path: &Path) -> io::Result<Option<rustix::fs::Stat>> {

@@ -43,8 +43,9 @@ pub(crate) struct Root<'a> {
     fd: OwnedFd,
     /// The relation of the mount namespace to the creator's.
     namespace: MountNamespace,
-    /// Looks up our cgroups on first use.
-    membership: Option<Membership<'a>>,
+    /// Waits for the move into the cgroup. That takes milliseconds, during which other mounts are set up.
+    pending_cgroups: Option<Box<dyn FnOnce() -> io::Result<Cgroups> + 'a>>,
+    cgroups: Cgroups,
     /// Enters the network namespace when a mount first needs it.
     network: Option<Box<dyn FnOnce() -> io::Result<()> + 'a>>,
     /// Whether to make `/dev` read-only once the devices exist.
@@ -85,13 +86,6 @@ pub(crate) struct EnterOptions<'a> {
     pub no_pivot: bool,
 }
 
-/// Our cgroups, known only after the creator has moved us into them. That takes milliseconds, during which
-/// the other mounts are set up.
-pub(crate) struct Membership<'a> {
-    join: Option<Box<dyn FnOnce() -> io::Result<Cgroups> + 'a>>,
-    known: Cgroups,
-}
-
 /// The cgroups this process is in.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cgroups {
@@ -102,23 +96,6 @@ pub(crate) struct Cgroups {
     /// No process of the container can remount a read-only mount writable. (The exception, one that `exec`
     /// gives CAP_SYS_ADMIN, can mount the host's hierarchies anyway.)
     pub stays_readonly: bool,
-}
-
-impl<'a> Membership<'a> {
-    /// Defers `join`, which waits for the move and returns the cgroups, to the first use.
-    pub fn new(join: impl FnOnce() -> io::Result<Cgroups> + 'a) -> Self {
-        Membership {
-            join: Some(Box::new(join)),
-            known: Cgroups::default(),
-        }
-    }
-
-    fn known(&mut self) -> io::Result<&Cgroups> {
-        if let Some(join) = self.join.take() {
-            self.known = join()?;
-        }
-        Ok(&self.known)
-    }
 }
 
 impl<'a> Root<'a> {
@@ -136,7 +113,8 @@ impl<'a> Root<'a> {
         Root {
             fd,
             namespace,
-            membership: None,
+            pending_cgroups: None,
+            cgroups: Cgroups::default(),
             network: None,
             readonly_dev: false,
             sources: Default::default(),
@@ -187,9 +165,9 @@ impl<'a> Root<'a> {
         Ok(Self::at(open_path(at)?, MountNamespace::Isolated))
     }
 
-    /// Sets the lookup of the cgroups that a mount of type `cgroup` shows.
-    pub fn show_cgroups(&mut self, membership: Membership<'a>) {
-        self.membership = Some(membership);
+    /// Sets the callback that joins the cgroups, which a mount of type `cgroup` shows.
+    pub fn join_cgroup_with(&mut self, join: impl FnOnce() -> io::Result<Cgroups> + 'a) {
+        self.pending_cgroups = Some(Box::new(join));
     }
 
     /// Sets the callback that enters the network namespace, which is still being created and determines what
@@ -200,16 +178,13 @@ impl<'a> Root<'a> {
 
     /// Enters the network namespace, unless a mount has done so.
     pub fn enter_network(&mut self) -> io::Result<()> {
-        match self.network.take() {
-            Some(enter) => enter(),
-            None => Ok(()),
-        }
+        self.network.take().map_or(Ok(()), |enter| enter())
     }
 
     /// Waits until this process is in its cgroup, unless a mount has done so.
     pub fn join_cgroup(&mut self) -> io::Result<()> {
-        if let Some(membership) = &mut self.membership {
-            membership.known()?;
+        if let Some(join) = self.pending_cgroups.take() {
+            self.cgroups = join()?;
         }
         Ok(())
     }
@@ -235,11 +210,7 @@ impl<'a> Root<'a> {
         {
             return Err(crate::error::invalid("/dev/console is a symlink"));
         }
-        let options = options::Options {
-            bind: true,
-            ..Default::default()
-        };
-        self.bind(source, destination, &options)
+        self.bind(source, destination, &Default::default())
     }
 
     /// Unmounts the host's procfs and sysfs from this mount namespace, where they would remain behind a moved
@@ -325,7 +296,7 @@ fn open_path(path: &Path) -> io::Result<OwnedFd> {
 }
 
 /// Returns the path of an open file in the host's `/proc`.
-fn fd_path(fd: &OwnedFd) -> PathBuf {
+pub(crate) fn fd_path(fd: &OwnedFd) -> PathBuf {
     format!("/proc/self/fd/{}", fd.as_raw_fd()).into()
 }
 
@@ -348,12 +319,7 @@ pub(crate) fn read_only_mount(path: &Path) -> io::Result<OwnedFd> {
 }
 
 fn set_read_only(mount: &OwnedFd, depth: Depth) -> io::Result<()> {
-    let change = MountAttr {
-        set: skiff_sys::mount::MOUNT_ATTR_RDONLY,
-        recursive: depth == Depth::Recursive,
-        ..Default::default()
-    };
-    mount_setattr(mount.as_fd(), &change)
+    mounts::attributes(mount, skiff_sys::mount::MOUNT_ATTR_RDONLY, 0, depth)
 }
 
 /// Sets the propagation type (`MS_PRIVATE`, `MS_SLAVE`) of a mount and of all mounts below it.

@@ -142,28 +142,16 @@ impl Root<'_> {
                 Err(e)
                     if e.kind() == io::ErrorKind::PermissionDenied && Path::new("/dev/mqueue").exists() =>
                 {
-                    self.bind(
-                        Path::new("/dev/mqueue"),
-                        destination,
-                        &Options {
-                            bind: true,
-                            ..options
-                        },
-                    )
+                    self.bind(Path::new("/dev/mqueue"), destination, &options)
                 }
                 done => done,
             },
             "proc" => match self.file_system(fs_type, mount, &options) {
                 // The PID namespace is the host's.
-                Err(e) if e.kind() == io::ErrorKind::PermissionDenied && same_pid_namespace() => self.bind(
-                    Path::new("/proc"),
-                    destination,
-                    &Options {
-                        bind: true,
-                        bind_recursive: true,
-                        ..options
-                    },
-                ),
+                Err(e) if e.kind() == io::ErrorKind::PermissionDenied && same_pid_namespace() => {
+                    options.bind_recursive = true;
+                    self.bind(Path::new("/proc"), destination, &options)
+                }
                 done => done,
             },
             "" => Err(invalid("a mount needs a type")),
@@ -204,7 +192,7 @@ impl Root<'_> {
         self.place(tree, mount.destination(), &options)
     }
 
-    /// Binds `source` (host) to `destination` (container).
+    /// Binds `source` (host) to `destination` (container), whether or not `options` has `bind`.
     pub(super) fn bind(&mut self, source: &Path, destination: &Path, options: &Options) -> io::Result<()> {
         self.place(&bind_source(source, options)?, destination, options)
     }
@@ -219,7 +207,7 @@ impl Root<'_> {
                 options.data.join(", ")
             ));
         }
-        let directory = rustix::fs::fstat(tree).map(|s| s.st_mode & libc::S_IFMT == libc::S_IFDIR)?;
+        let directory = super::is_directory(tree)?;
         if self.own_devices {
             change(tree, &options.replacing())?;
         } else {

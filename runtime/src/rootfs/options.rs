@@ -1,74 +1,28 @@
 //! Mount options of an OCI configuration, parsed into the arguments of the kernel's mount calls.
 
-use std::io;
+use std::{collections::BTreeSet, io};
 
 use rustix::mount::{MountFlags, MountPropagationFlags};
 use skiff_sys::mount as attr;
 
-/// Options that are not passed to the file system, for `features`.
-pub(crate) const KNOWN: &[&str] = &[
-    "async",
-    "atime",
-    "bind",
-    "defaults",
-    "dev",
-    "diratime",
-    "dirsync",
-    "exec",
-    "idmap",
-    "iversion",
-    "lazytime",
-    "loud",
-    "mand",
-    "noatime",
-    "nodev",
-    "nodiratime",
-    "noexec",
-    "noiversion",
-    "nolazytime",
-    "nomand",
-    "norelatime",
-    "nostrictatime",
-    "nosuid",
-    "nosymfollow",
-    "private",
-    "ratime",
-    "rbind",
-    "rdev",
-    "rdiratime",
-    "relatime",
-    "remount",
-    "rexec",
-    "ridmap",
-    "rnoatime",
-    "rnodev",
-    "rnodiratime",
-    "rnoexec",
-    "rnorelatime",
-    "rnostrictatime",
-    "rnosuid",
-    "rnosymfollow",
-    "ro",
-    "rprivate",
-    "rrelatime",
-    "rro",
-    "rrw",
-    "rshared",
-    "rslave",
-    "rstrictatime",
-    "rsuid",
-    "rsymfollow",
-    "runbindable",
-    "rw",
-    "shared",
-    "silent",
-    "slave",
-    "strictatime",
-    "suid",
-    "symfollow",
-    "sync",
-    "tmpcopyup",
-    "unbindable",
+/// Lists the options that are not passed to the file system, for `features`.
+pub(crate) fn known() -> BTreeSet<String> {
+    let attributes = ATTRIBUTES.iter().map(|(word, ..)| *word);
+    let propagation = PROPAGATION_TYPES.iter().map(|(word, _)| *word);
+    let with_recursive = attributes.chain(propagation).chain(["bind", "idmap"]);
+    let superblock = SUPERBLOCK
+        .iter()
+        .flat_map(|(sets, clears, _)| clears.iter().chain([sets]).copied());
+    let others = superblock.chain(["defaults", "remount", "tmpcopyup"]);
+    let both_forms = with_recursive.flat_map(|word| [word.to_owned(), format!("r{word}")]);
+    both_forms.chain(others.map(str::to_owned)).collect()
+}
+
+const PROPAGATION_TYPES: [(&str, u64); 4] = [
+    ("shared", libc::MS_SHARED),
+    ("slave", libc::MS_SLAVE),
+    ("private", libc::MS_PRIVATE),
+    ("unbindable", libc::MS_UNBINDABLE),
 ];
 
 /// A parsed option list. Source: OCI runtime-spec, config.md, "Linux mount options".
@@ -115,17 +69,8 @@ pub(crate) struct Propagation {
 impl Propagation {
     /// Parses `rslave` and so on.
     pub fn parse(word: &str) -> Option<Self> {
-        let (kind, recursive) = match word {
-            "shared" => (libc::MS_SHARED, false),
-            "rshared" => (libc::MS_SHARED, true),
-            "slave" => (libc::MS_SLAVE, false),
-            "rslave" => (libc::MS_SLAVE, true),
-            "private" => (libc::MS_PRIVATE, false),
-            "rprivate" => (libc::MS_PRIVATE, true),
-            "unbindable" => (libc::MS_UNBINDABLE, false),
-            "runbindable" => (libc::MS_UNBINDABLE, true),
-            _ => return None,
-        };
+        let (word, recursive) = word.strip_prefix('r').map_or((word, false), |rest| (rest, true));
+        let (_, kind) = PROPAGATION_TYPES.into_iter().find(|(name, _)| *name == word)?;
         Some(Propagation { kind, recursive })
     }
 
@@ -155,28 +100,41 @@ pub(super) const SUPERBLOCK: &[(&str, Option<&str>, u64)] = &[
     ("silent", Some("loud"), libc::MS_SILENT),
 ];
 
+/// The attribute options, with the bits that each sets and clears. The atime settings are one field, so
+/// choosing one clears the field first.
+const ATTRIBUTES: &[(&str, u64, u64)] = &[
+    ("ro", attr::MOUNT_ATTR_RDONLY, 0),
+    ("rw", 0, attr::MOUNT_ATTR_RDONLY),
+    ("nosuid", attr::MOUNT_ATTR_NOSUID, 0),
+    ("suid", 0, attr::MOUNT_ATTR_NOSUID),
+    ("nodev", attr::MOUNT_ATTR_NODEV, 0),
+    ("dev", 0, attr::MOUNT_ATTR_NODEV),
+    ("noexec", attr::MOUNT_ATTR_NOEXEC, 0),
+    ("exec", 0, attr::MOUNT_ATTR_NOEXEC),
+    ("nodiratime", attr::MOUNT_ATTR_NODIRATIME, 0),
+    ("diratime", 0, attr::MOUNT_ATTR_NODIRATIME),
+    ("nosymfollow", attr::MOUNT_ATTR_NOSYMFOLLOW, 0),
+    ("symfollow", 0, attr::MOUNT_ATTR_NOSYMFOLLOW),
+    ("relatime", attr::MOUNT_ATTR_RELATIME, attr::MOUNT_ATTR__ATIME),
+    ("atime", attr::MOUNT_ATTR_RELATIME, attr::MOUNT_ATTR__ATIME),
+    ("norelatime", attr::MOUNT_ATTR_RELATIME, attr::MOUNT_ATTR__ATIME),
+    (
+        "nostrictatime",
+        attr::MOUNT_ATTR_RELATIME,
+        attr::MOUNT_ATTR__ATIME,
+    ),
+    ("noatime", attr::MOUNT_ATTR_NOATIME, attr::MOUNT_ATTR__ATIME),
+    (
+        "strictatime",
+        attr::MOUNT_ATTR_STRICTATIME,
+        attr::MOUNT_ATTR__ATIME,
+    ),
+];
+
 /// Returns the bits that one attribute option sets and clears.
 fn attribute(word: &str) -> Option<(u64, u64)> {
-    // The atime settings are one field: choosing one clears the field first.
-    let atime = attr::MOUNT_ATTR__ATIME;
-    Some(match word {
-        "ro" => (attr::MOUNT_ATTR_RDONLY, 0),
-        "rw" => (0, attr::MOUNT_ATTR_RDONLY),
-        "nosuid" => (attr::MOUNT_ATTR_NOSUID, 0),
-        "suid" => (0, attr::MOUNT_ATTR_NOSUID),
-        "nodev" => (attr::MOUNT_ATTR_NODEV, 0),
-        "dev" => (0, attr::MOUNT_ATTR_NODEV),
-        "noexec" => (attr::MOUNT_ATTR_NOEXEC, 0),
-        "exec" => (0, attr::MOUNT_ATTR_NOEXEC),
-        "nodiratime" => (attr::MOUNT_ATTR_NODIRATIME, 0),
-        "diratime" => (0, attr::MOUNT_ATTR_NODIRATIME),
-        "nosymfollow" => (attr::MOUNT_ATTR_NOSYMFOLLOW, 0),
-        "symfollow" => (0, attr::MOUNT_ATTR_NOSYMFOLLOW),
-        "relatime" | "atime" | "norelatime" | "nostrictatime" => (attr::MOUNT_ATTR_RELATIME, atime),
-        "noatime" => (attr::MOUNT_ATTR_NOATIME, atime),
-        "strictatime" => (attr::MOUNT_ATTR_STRICTATIME, atime),
-        _ => return None,
-    })
+    let (_, set, clear) = ATTRIBUTES.iter().find(|(name, ..)| *name == word)?;
+    Some((*set, *clear))
 }
 
 impl Options {
@@ -317,6 +275,13 @@ impl Options {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_known_option_is_passed_to_the_file_system() {
+        let known = Vec::from_iter(known());
+        assert_eq!(known.len(), 62);
+        assert_eq!(Options::parse(&known).data, [""; 0]);
+    }
 
     fn parse(words: &str) -> Options {
         Options::parse(&words.split(' ').map(str::to_owned).collect::<Vec<_>>())

@@ -10,14 +10,11 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use rustix::fs::{FileType, OFlags};
+use rustix::fs::OFlags;
 use skiff_sys::path::{Kind, make_in_root, make_straight, open_straight};
 
 use super::{Root, fd_path};
 use crate::error::invalid;
-
-/// Source: Linux, uapi/linux/magic.h.
-const PROC_SUPER_MAGIC: i64 = 0x9fa0;
 
 /// Files below `/proc` that may be mounted over, as file systems do that show a container its own share of
 /// the host.
@@ -34,7 +31,7 @@ const MOUNTABLE_PROC_FILES: &[&str] = &[
 ];
 
 pub(crate) fn is_procfs(fd: impl AsFd) -> io::Result<bool> {
-    Ok(rustix::fs::fstatfs(fd)?.f_type as i64 == PROC_SUPER_MAGIC)
+    Ok(rustix::fs::fstatfs(fd)?.f_type == libc::PROC_SUPER_MAGIC)
 }
 
 /// An open mount point.
@@ -53,7 +50,7 @@ impl Root<'_> {
             Err(e) if e.raw_os_error() == Some(libc::ELOOP) => return Err(refused()),
             done => done?.ok_or_else(refused)?,
         };
-        if FileType::from_raw_mode(rustix::fs::fstat(&found.fd)?.st_mode).is_dir() {
+        if super::is_directory(&found.fd)? {
             Ok(found)
         } else {
             Err(refused())

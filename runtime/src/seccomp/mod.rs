@@ -19,6 +19,7 @@ use std::{
 use libseccomp::{ScmpAction, ScmpArch, ScmpArgCompare, ScmpCompareOp, ScmpFilterContext, ScmpSyscall};
 use oci_spec::runtime::{
     Arch, LinuxSeccomp, LinuxSeccompAction, LinuxSeccompArg, LinuxSeccompFilterFlag, LinuxSeccompOperator,
+    Spec,
 };
 
 pub(crate) use self::default::without_keyrings;
@@ -40,6 +41,12 @@ pub(crate) struct Filter {
 }
 
 impl Filter {
+    /// Compiles the profile of a configuration, if it has one; see [`Self::compile`].
+    pub fn for_spec(spec: &Spec, cache: Option<&Path>) -> io::Result<Option<Self>> {
+        let profile = spec.linux().as_ref().and_then(|linux| linux.seccomp().as_ref());
+        profile.map(|profile| Self::compile(profile, cache)).transpose()
+    }
+
     /// Compiles `profile`, unless that has been done: in this process or one it was forked from, or by
     /// another process that left the result in the directory `cache`.
     pub fn compile(profile: &LinuxSeccomp, cache: Option<&Path>) -> io::Result<Self> {
@@ -263,18 +270,15 @@ fn add(
     let mut indices: Vec<_> = args.iter().map(LinuxSeccompArg::index).collect();
     indices.sort_unstable();
     indices.dedup();
-    if indices.len() < args.len() {
-        // Several conditions on one argument mean "or", which libseccomp takes as several rules.
-        for one in &compares {
-            filter
-                .add_rule_conditional(action, call, std::slice::from_ref(one))
-                .map_err(failed)?;
-        }
-        return Ok(());
+    // Several conditions on one argument mean "or", which libseccomp takes as several rules.
+    let rules = if indices.len() < args.len() {
+        compares.chunks(1).collect()
+    } else {
+        vec![&compares[..]]
+    };
+    for rule in rules {
+        filter.add_rule_conditional(action, call, rule).map_err(failed)?;
     }
-    filter
-        .add_rule_conditional(action, call, &compares)
-        .map_err(failed)?;
     Ok(())
 }
 

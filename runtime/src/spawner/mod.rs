@@ -12,7 +12,6 @@ use std::{
     fs, io,
     os::fd::{AsFd, BorrowedFd, OwnedFd},
     os::unix::fs::DirBuilderExt,
-    path::PathBuf,
     sync::Mutex,
 };
 
@@ -50,23 +49,6 @@ impl Spawner {
     /// # Errors
     /// When the fork fails or threads are running already.
     pub fn start() -> io::Result<Self> {
-        Self::start_without(&[])
-    }
-
-    /// Like [`Spawner::start`], for a trial that must leave all cgroups as they are. Its pods have none.
-    ///
-    /// # Errors
-    /// As [`Spawner::start`].
-    pub fn start_for_trial() -> io::Result<Self> {
-        crate::cgroup::forgo();
-        Self::start()
-    }
-
-    /// Like [`Spawner::start`], but closes the file descriptors `others` in the spawner.
-    ///
-    /// # Errors
-    /// As [`Spawner::start`].
-    pub fn start_without(others: &[BorrowedFd<'_>]) -> io::Result<Self> {
         // The result is not needed here: the first call looks the cgroups up, and the child inherits that.
         let _ = crate::cgroups_available();
         let (ours, theirs) = wire::pair()?;
@@ -77,13 +59,19 @@ impl Spawner {
             }),
             Forked::Child => {
                 drop(ours);
-                // A descriptor that stays open here is closed by each supervisor, before any container
-                // starts.
-                let _ = skiff_sys::process::close_some(others);
                 let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| serve(&theirs)));
                 skiff_sys::process::exit(if matches!(done, Ok(Ok(()))) { 0 } else { 1 })
             }
         }
+    }
+
+    /// Like [`Spawner::start`], for a trial that must leave all cgroups as they are. Its pods have none.
+    ///
+    /// # Errors
+    /// As [`Spawner::start`].
+    pub fn start_for_trial() -> io::Result<Self> {
+        crate::cgroup::forgo();
+        Self::start()
     }
 
     /// Starts the supervisor of a pod in new namespaces as the sandbox asks, without any container.
@@ -104,7 +92,7 @@ impl Spawner {
             .unwrap_or_else(std::sync::PoisonError::into_inner);
         wire::send(&*socket, &(sandbox, redirect), &[])?;
         let (hello, fds) = wire::receive::<Result<Hello, Failure>>(&*socket)?;
-        Pod::from_spawner(&sandbox.dir, hello?, fds)
+        Pod::new(&sandbox.dir, hello?, fds)
     }
 
     /// The spawner's process id.
@@ -118,9 +106,6 @@ impl Spawner {
         self.child.pidfd.as_fd()
     }
 }
-
-/// The directory in which a pod's supervisor keeps its socket and state: `<run dir>/pods/<pod uid>`.
-pub type PodDir = PathBuf;
 
 /// The spawner process. Ends when the agent's socket is closed.
 fn serve(socket: &OwnedFd) -> io::Result<()> {
@@ -175,15 +160,8 @@ fn is_idle(requests: &OwnedFd, last: Option<OwnedFd>) -> io::Result<bool> {
         PollFd::new(requests, PollFlags::IN),
         PollFd::new(&last, PollFlags::empty()),
     ];
-    loop {
-        match poll(&mut polled, None) {
-            Err(rustix::io::Errno::INTR) => (),
-            done => {
-                done?;
-                return Ok(polled[0].revents().is_empty());
-            }
-        }
-    }
+    rustix::io::retry_on_intr(|| poll(&mut polled, None))?;
+    Ok(polled[0].revents().is_empty())
 }
 
 /// The namespaces that nearly every pod has.
@@ -222,7 +200,7 @@ pub(crate) fn namespaces(sandbox: &Sandbox) -> u64 {
 }
 
 /// Starts a pod's supervisor. Uses the spare one if it matches and is alive, because creating namespaces is
-/// the slowest step. Returns the supervisor's identity, the file descriptors for [`Pod::from_spawner`], and
+/// the slowest step. Returns the supervisor's identity, the file descriptors for [`Pod::new`], and
 /// the connection for [`is_idle`].
 fn spawn(
     sandbox: &Sandbox,
@@ -242,7 +220,7 @@ fn spawn(
         Some(spare) => spare,
         None => Supervisor::make(wanted)?,
     };
-    match supervisor::prepared(&chosen.socket, sandbox, redirect) {
+    match supervisor::assign_pod(&chosen.socket, sandbox, redirect) {
         Ok((hello, mut fds)) => {
             fds.push(chosen.child.pidfd);
             Ok((hello, fds, chosen.socket))

@@ -33,7 +33,7 @@ pub use self::{
 };
 pub(crate) use self::{
     protocol::Hello,
-    server::{prepared, run},
+    server::{assign_pod, run},
 };
 pub use crate::redirect::Redirect;
 
@@ -131,7 +131,7 @@ pub struct Exec {
 }
 
 /// The caller's ends of a process's standard streams.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Streams {
     /// Write end of its stdin.
     pub stdin: Option<OwnedFd>,

@@ -1,9 +1,6 @@
 //! Copies a container's output to its log and to attached clients.
 
-use std::{
-    io,
-    os::fd::{AsFd, OwnedFd},
-};
+use std::{io, os::fd::OwnedFd};
 
 use super::log::{Lines, Log};
 
@@ -148,10 +145,6 @@ pub(super) fn pump(
 /// A pipe: reading and writing end, both close-on-exec.
 pub(super) fn pipe() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok(rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?)
-}
-
-pub(super) fn duplicate(fd: impl AsFd) -> io::Result<OwnedFd> {
-    Ok(rustix::io::fcntl_dupfd_cloexec(fd, 3)?)
 }
 
 #[cfg(test)]

@@ -40,18 +40,12 @@ fn lock(socket: &Mutex<OwnedFd>) -> MutexGuard<'_, OwnedFd> {
     socket.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn connect(dir: &Path, flags: SocketFlags) -> io::Result<OwnedFd> {
-    let (_open, address) = wire::address_in(dir, SOCKET)?;
-    let socket = wire::socket(flags)?;
-    rustix::net::connect(&socket, &address).context(|| format!("connect to the supervisor in {dir:?}"))?;
-    Ok(socket)
-}
-
 /// Whether a supervisor may be running in this directory, judged by its socket and not by its state file.
 /// Does not block.
 pub fn is_listening(dir: &Path) -> bool {
     use io::ErrorKind::{ConnectionRefused, NotFound};
-    !connect(dir, SocketFlags::NONBLOCK).is_err_and(|e| matches!(e.kind(), NotFound | ConnectionRefused))
+    !wire::connect(dir, SOCKET, SocketFlags::NONBLOCK)
+        .is_err_and(|e| matches!(e.kind(), NotFound | ConnectionRefused))
 }
 
 impl Pod {
@@ -82,40 +76,28 @@ impl Pod {
     /// # Ok::<(), std::io::Error>(())
     /// ```
     pub fn adopt(dir: &Path) -> io::Result<Self> {
-        let requests = connect(dir, SocketFlags::empty())?;
-        let Reply::Hello(Hello {
-            pid,
-            start_time,
-            protocol,
-        }) = ask(&requests, &Request::Hello)?.0
-        else {
+        let requests = wire::connect(dir, SOCKET, SocketFlags::empty())?;
+        let Reply::Hello(hello) = ask(&requests, &Request::Hello)?.0 else {
             return Err(unexpected_reply());
         };
-        protocol::accept(protocol, &dir.join(SOCKET))?;
+        protocol::accept(hello.protocol, &dir.join(SOCKET))?;
+        let pid = hello.pid;
         let number = Pid::from_raw(pid as i32).ok_or_else(unexpected_reply)?;
         let pidfd = rustix::process::pidfd_open(number, PidfdFlags::empty())
             .context(|| format!("open process {pid}"))?;
-        if exec::start_time(pid)? != start_time {
+        if exec::start_time(pid)? != hello.start_time {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
                 format!("process {pid} is not the supervisor of {dir:?}"),
             ));
         }
-        let events = connect(dir, SocketFlags::empty())?;
+        let events = wire::connect(dir, SOCKET, SocketFlags::empty())?;
         ask(&events, &Request::Subscribe)?;
-        Ok(Pod {
-            dir: dir.to_owned(),
-            pid,
-            protocol,
-            pidfd,
-            requests: Mutex::new(requests),
-            events: Mutex::new(events),
-        })
+        Self::new(dir, hello, vec![requests, events, pidfd])
     }
 
-    /// Builds the handle for a new supervisor from the spawner's reply: a connection for requests, one for
-    /// events, and its pidfd.
-    pub(crate) fn from_spawner(dir: &Path, hello: Hello, fds: Vec<OwnedFd>) -> io::Result<Self> {
+    /// Builds the handle from a connection for requests, one for events, and the supervisor's pidfd.
+    pub(crate) fn new(dir: &Path, hello: Hello, fds: Vec<OwnedFd>) -> io::Result<Self> {
         let [requests, events, pidfd] = <[OwnedFd; 3]>::try_from(fds).map_err(|_| unexpected_reply())?;
         Ok(Pod {
             dir: dir.to_owned(),
@@ -270,8 +252,7 @@ impl Pod {
 
     /// Returns a file descriptor that becomes readable when [`Pod::next_event`] has an event (for epoll).
     pub fn events(&self) -> io::Result<OwnedFd> {
-        let events = lock(&self.events);
-        Ok(rustix::io::fcntl_dupfd_cloexec(&*events, 3)?)
+        lock(&self.events).try_clone()
     }
 
     /// Returns the next event, or `None` if none is pending. Does not block.
@@ -328,12 +309,11 @@ fn unexpected_reply() -> io::Error {
 
 fn assign(kinds: StreamKinds, fds: Vec<OwnedFd>) -> io::Result<Streams> {
     let mut fds = fds.into_iter();
-    let mut take = |there: bool| -> io::Result<Option<OwnedFd>> {
-        if there {
-            fds.next().map(Some).ok_or_else(unexpected_reply)
-        } else {
-            Ok(None)
+    let mut take = |is_attached: bool| {
+        if !is_attached {
+            return Ok(None);
         }
+        fds.next().map(Some).ok_or_else(unexpected_reply)
     };
     Ok(Streams {
         stdin: take(kinds.stdin)?,

@@ -156,16 +156,6 @@ pub(crate) struct Hello {
     pub protocol: u32,
 }
 
-impl Hello {
-    pub fn new(pid: u32, start_time: u64) -> Self {
-        Self {
-            pid,
-            start_time,
-            protocol: VERSION,
-        }
-    }
-}
-
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Reply {
     Done,

@@ -24,7 +24,6 @@ use super::{
 };
 use crate::{
     cgroup::files,
-    container::exec,
     error::{Context, Failure},
     redirect::Redirector,
     wire,
@@ -47,7 +46,7 @@ pub(crate) fn run(spawner: OwnedFd, net: bool) -> ! {
 
 /// Assigns a pod to a prepared supervisor. Returns its identity, a connection for requests and one for
 /// events.
-pub(crate) fn prepared(
+pub(crate) fn assign_pod(
     supervisor: &OwnedFd,
     sandbox: &Sandbox,
     redirect: Option<&Redirect>,
@@ -69,8 +68,10 @@ fn serve(spawner: &OwnedFd, net: bool) -> io::Result<()> {
         Err(_) => return Ok(()),
     };
     skiff_sys::title::set(c"skiff-pod")?;
-    let (users, listener) = match prepare(&sandbox) {
-        Ok(prepared) => prepared,
+    let prepared =
+        prepare(&sandbox).and_then(|(users, listener)| Server::new(&sandbox, users, listener, redirect));
+    let mut server = match prepared {
+        Ok(server) => server,
         Err(error) => {
             // If a live supervisor has the directory, leave its files alone: without its state it could not
             // be found again.
@@ -80,18 +81,10 @@ fn serve(spawner: &OwnedFd, net: bool) -> io::Result<()> {
             return Err(error);
         }
     };
-    let mut server = match Server::new(&sandbox, users, listener, redirect) {
-        Ok(server) => server,
-        Err(e) => {
-            remove_files(&sandbox.dir);
-            return Err(e);
-        }
-    };
     let requests = server.connection(Role::Requester)?;
     let events = server.connection(Role::Subscriber)?;
-    let hello = Hello::new(server.pid, server.start_time);
     let fds = [requests.as_fd(), events.as_fd()];
-    wire::send(spawner, &Ok::<_, Failure>(hello), &fds)?;
+    wire::send(spawner, &Ok::<_, Failure>(server.tasks.hello), &fds)?;
     server.spawner = Some(spawner);
     drop((requests, events));
     server.serve()
@@ -150,11 +143,7 @@ fn prepare(sandbox: &Sandbox) -> io::Result<(Option<OwnedFd>, OwnedFd)> {
     let listener = wire::socket(rustix::net::SocketFlags::NONBLOCK)?;
     // A dead supervisor's socket refuses connections; only a living one keeps us from taking its place.
     if let Err(rustix::io::Errno::ADDRINUSE) = rustix::net::bind(&listener, &address) {
-        let probe = rustix::net::socket(
-            rustix::net::AddressFamily::UNIX,
-            rustix::net::SocketType::STREAM,
-            None,
-        )?;
+        let probe = wire::socket(rustix::net::SocketFlags::empty())?;
         if rustix::net::connect(&probe, &address).is_ok() {
             return Err(io::Error::new(
                 io::ErrorKind::AddrInUse,
@@ -259,8 +248,6 @@ struct Server<'a> {
     redirector: Option<Redirector>,
     clients: BTreeMap<u64, Client>,
     tasks: Tasks<'a>,
-    pid: u32,
-    start_time: u64,
     /// Whether work was done since memory was last released.
     worked: bool,
     /// The socket of the spawner, which waits until we have served our first request.
@@ -298,9 +285,7 @@ impl<'a> Server<'a> {
         mask.thread_block()?;
         let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
         poll.add(&signals, Source::Signals, EventFlags::IN)?;
-        let pid = rustix::process::getpid().as_raw_nonzero().get() as u32;
-        let start_time = exec::start_time(pid)?;
-        let tasks = Tasks::new(sandbox, redirect, users, pid, start_time)?;
+        let tasks = Tasks::new(sandbox, redirect, users)?;
         Ok(Server {
             sandbox,
             poll,
@@ -309,8 +294,6 @@ impl<'a> Server<'a> {
             redirector,
             clients: BTreeMap::new(),
             tasks,
-            pid,
-            start_time,
             worked: false,
             spawner: None,
         })
@@ -480,7 +463,7 @@ impl<'a> Server<'a> {
     fn answer(&mut self, request: Request) -> io::Result<(Reply, Vec<OwnedFd>)> {
         let tasks = &mut self.tasks;
         let reply = match request {
-            Request::Hello => Reply::Hello(Hello::new(self.pid, self.start_time)),
+            Request::Hello => Reply::Hello(tasks.hello),
             Request::Subscribe => Reply::Done,
             Request::Create(container) => Reply::State(tasks.create(&mut self.poll, *container)?),
             Request::Start(id) => Reply::State(tasks.start(&mut self.poll, &id)?),

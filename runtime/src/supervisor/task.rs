@@ -13,9 +13,9 @@ use rustix::{
 use skiff_sys::process::Child;
 
 use super::{
-    ContainerState,
+    ContainerState, Streams,
     log::Log,
-    output::{Channel, Read, Sink, Stream, duplicate, pipe, pump},
+    output::{Channel, Read, Sink, Stream, pipe, pump},
     protocol::StreamKinds,
     server::{Poll, Source},
 };
@@ -140,7 +140,7 @@ impl Task {
             // One socket carries both directions: we read input from it and write the terminal's output to
             // it.
             let (ours, theirs) = crate::wire::pair()?;
-            let input = duplicate(&ours)?;
+            let input = ours.try_clone()?;
             rustix::io::ioctl_fionbio(&input, true)?;
             let flags = EventFlags::IN | EventFlags::RDHUP;
             let token = poll.add(&input, Source::Input(id.clone()), flags)?;
@@ -156,7 +156,7 @@ impl Task {
         let mut kinds = StreamKinds::default();
         let mut fds = Vec::new();
         if let Some(stdin) = &self.stdin {
-            fds.push(duplicate(stdin)?);
+            fds.push(stdin.try_clone()?);
             kinds.stdin = true;
         }
         if kinds.stdin && self.stdin_once {
@@ -226,14 +226,6 @@ impl Task {
     }
 }
 
-/// The supervisor's ends of a process's streams.
-#[derive(Default)]
-pub(super) struct SupervisorEnds {
-    pub stdin: Option<OwnedFd>,
-    pub stdout: Option<OwnedFd>,
-    pub stderr: Option<OwnedFd>,
-}
-
 /// The standard input of a process without a terminal.
 #[derive(PartialEq)]
 pub(super) enum Stdin {
@@ -247,16 +239,9 @@ pub(super) fn streams(
     process: &oci_spec::runtime::Process,
     stdin: Stdin,
     owner: Option<u32>,
-) -> io::Result<(Stdio, SupervisorEnds)> {
-    if process.terminal().unwrap_or(false) {
-        let size = process
-            .console_size()
-            .map(|s| (s.width() as u16, s.height() as u16))
-            .filter(|s| *s != (0, 0));
-        return Ok((
-            Stdio::Terminal { size, relayed: false },
-            SupervisorEnds::default(),
-        ));
+) -> io::Result<(Stdio, Streams)> {
+    if let Some(terminal) = Stdio::terminal(process, false) {
+        return Ok((terminal, Streams::default()));
     }
     let (theirs_in, ours_in) = if stdin == Stdin::Pipe {
         let (read, write) = pipe()?;
@@ -277,7 +262,7 @@ pub(super) fn streams(
             stdout: Some(theirs_out),
             stderr: Some(theirs_err),
         },
-        SupervisorEnds {
+        Streams {
             stdin: ours_in,
             stdout: Some(ours_out),
             stderr: Some(ours_err),

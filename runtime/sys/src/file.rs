@@ -55,11 +55,9 @@ pub fn read_at(directory: impl AsFd, path: impl AsRef<Path>) -> io::Result<Strin
     let mut buffer = [0; 4096];
     let mut bytes = Vec::new();
     loop {
-        match rustix::io::read(&file, &mut buffer) {
-            Ok(0) => break,
-            Ok(count) => bytes.extend_from_slice(&buffer[..count]),
-            Err(rustix::io::Errno::INTR) => (),
-            Err(e) => return Err(e.into()),
+        match rustix::io::retry_on_intr(|| rustix::io::read(&file, &mut buffer))? {
+            0 => break,
+            count => bytes.extend_from_slice(&buffer[..count]),
         }
     }
     String::from_utf8(bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))

@@ -2,12 +2,9 @@
 
 use std::{ffi::CStr, io};
 
-use crate::check;
+use libc::{KEYCTL_DESCRIBE, KEYCTL_JOIN_SESSION_KEYRING, KEYCTL_SETPERM};
 
-// Operations of keyctl(2), which `libc` does not name.
-const JOIN_SESSION_KEYRING: libc::c_long = 1;
-const SETPERM: libc::c_long = 5;
-const DESCRIBE: libc::c_long = 6;
+use crate::check;
 
 /// Search permission for the user's other processes.
 const USER_SEARCH: u32 = 0x0008_0000;
@@ -19,11 +16,19 @@ const USER_SEARCH: u32 = 0x0008_0000;
 /// `ENOSYS` on a kernel without keyrings, `EDQUOT` when the user has too many.
 pub fn join_session(name: &CStr) -> io::Result<()> {
     // SAFETY: `name` is a live C string.
-    let id = unsafe { libc::syscall(libc::SYS_keyctl, JOIN_SESSION_KEYRING, name.as_ptr()) };
+    let id = unsafe { libc::syscall(libc::SYS_keyctl, KEYCTL_JOIN_SESSION_KEYRING, name.as_ptr()) };
     check(id)?;
     let mut text = [0_u8; 256];
     // SAFETY: the buffer is live and of the length given.
-    let len = unsafe { libc::syscall(libc::SYS_keyctl, DESCRIBE, id, text.as_mut_ptr(), text.len()) };
+    let len = unsafe {
+        libc::syscall(
+            libc::SYS_keyctl,
+            KEYCTL_DESCRIBE,
+            id,
+            text.as_mut_ptr(),
+            text.len(),
+        )
+    };
     // `type;uid;gid;permissions;name`
     let permissions = usize::try_from(len)
         .ok()
@@ -33,6 +38,6 @@ pub fn join_session(name: &CStr) -> io::Result<()> {
         return Err(io::Error::other("the new keyring has no description"));
     };
     // SAFETY: the arguments are three integers.
-    let done = unsafe { libc::syscall(libc::SYS_keyctl, SETPERM, id, permissions | USER_SEARCH) };
+    let done = unsafe { libc::syscall(libc::SYS_keyctl, KEYCTL_SETPERM, id, permissions | USER_SEARCH) };
     check(done).map(drop)
 }

@@ -5,23 +5,17 @@ use std::{
     fs::OpenOptions,
     io, mem,
     os::{
-        fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd},
+        fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd},
         unix::fs::OpenOptionsExt,
     },
 };
 
 use crate::{check, sockopt};
 
-/// `TUNSETOFFLOAD` with `TUN_F_CSUM | TUN_F_TSO4 | TUN_F_TSO6` (linux/if_tun.h).
-const TUNSETOFFLOAD: libc::c_ulong = 0x4004_54d0;
-const OFFLOAD_CHECKSUM_AND_TCP: libc::c_ulong = 0x01 | 0x02 | 0x04;
+const OFFLOAD_CHECKSUM_AND_TCP: libc::c_ulong = (libc::TUN_F_CSUM | libc::TUN_F_TSO4 | libc::TUN_F_TSO6) as _;
 
 /// linux/sockios.h.
 const SIOCATMARK: libc::c_ulong = 0x8905;
-
-/// `PACKET_VNET_HDR` and `PACKET_IGNORE_OUTGOING` (linux/if_packet.h).
-const PACKET_VNET_HDR: libc::c_int = 15;
-const PACKET_IGNORE_OUTGOING: libc::c_int = 23;
 
 /// Creates the TUN device `name` in the calling thread's network namespace. It carries IP packets, each
 /// behind an offload header, and leaves checksums and TCP segmentation to the reader. Closing the
@@ -46,7 +40,7 @@ pub fn open_tun(name: &str) -> io::Result<OwnedFd> {
     // SAFETY: the descriptor is open and the request lives through the call.
     check(unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF, &raw mut request) })?;
     // SAFETY: as above; the argument is an integer.
-    check(unsafe { libc::ioctl(file.as_raw_fd(), TUNSETOFFLOAD, OFFLOAD_CHECKSUM_AND_TCP) })?;
+    check(unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETOFFLOAD, OFFLOAD_CHECKSUM_AND_TCP) })?;
     Ok(file.into())
 }
 
@@ -105,18 +99,13 @@ pub fn packet_socket(interface: u32, protocol: u16) -> io::Result<OwnedFd> {
     let fd = check(unsafe { libc::socket(libc::AF_PACKET, kind, 0) })?;
     // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
     let socket = unsafe { OwnedFd::from_raw_fd(fd) };
-    for option in [PACKET_VNET_HDR, PACKET_IGNORE_OUTGOING] {
-        let on: libc::c_int = 1;
-        // SAFETY: the value is a live int of the size given.
-        check(unsafe {
-            libc::setsockopt(
-                socket.as_raw_fd(),
-                libc::SOL_PACKET,
-                option,
-                (&raw const on).cast(),
-                mem::size_of::<libc::c_int>() as libc::socklen_t,
-            )
-        })?;
+    for option in [libc::PACKET_VNET_HDR, libc::PACKET_IGNORE_OUTGOING] {
+        sockopt::set(
+            socket.as_fd(),
+            libc::SOL_PACKET,
+            option,
+            &libc::c_int::to_ne_bytes(1),
+        )?;
     }
     // SAFETY: all-zero is a valid sockaddr_ll.
     let mut address: libc::sockaddr_ll = unsafe { mem::zeroed() };

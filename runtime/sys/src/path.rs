@@ -19,7 +19,17 @@ use rustix::fs::{Mode, OFlags, ResolveFlags};
 /// # Errors
 /// Those of openat2(2). `EAGAIN` (a racing rename) is retried.
 pub fn open_in_root(root: BorrowedFd<'_>, path: &Path, flags: OFlags, mode: Mode) -> io::Result<OwnedFd> {
-    let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+    open(root, path, flags, mode, ResolveFlags::NO_MAGICLINKS)
+}
+
+fn open(
+    root: BorrowedFd<'_>,
+    path: &Path,
+    flags: OFlags,
+    mode: Mode,
+    links: ResolveFlags,
+) -> io::Result<OwnedFd> {
+    let resolve = ResolveFlags::IN_ROOT | links;
     loop {
         match rustix::fs::openat2(root, path, flags | OFlags::CLOEXEC, mode, resolve) {
             Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => (),
@@ -34,13 +44,7 @@ pub fn open_in_root(root: BorrowedFd<'_>, path: &Path, flags: OFlags, mode: Mode
 /// # Errors
 /// As [`open_in_root`], and `ELOOP` for a link.
 pub fn open_straight(root: BorrowedFd<'_>, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
-    let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS;
-    loop {
-        match rustix::fs::openat2(root, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve) {
-            Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => (),
-            other => return Ok(other?),
-        }
-    }
+    open(root, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)
 }
 
 /// Returns the directory `path` without empty components, if it is absolute and contains no symlink and no

@@ -46,11 +46,13 @@ pub fn thread_count() -> io::Result<usize> {
     Ok((found.st_nlink as usize).saturating_sub(2))
 }
 
-/// The start time and zombie state of a process.
+/// The start time, parent and zombie state of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Life {
     /// Start time in clock ticks since boot. With the PID, it identifies the process uniquely.
     pub started: u64,
+    /// The parent's PID.
+    pub parent: u32,
     /// Whether the process has ended and waits to be reaped (a zombie).
     pub ended: bool,
 }
@@ -77,12 +79,13 @@ pub fn alive_since(pid: u32) -> Option<u64> {
     life(pid).ok().filter(|life| !life.ended).map(|life| life.started)
 }
 
-/// Fields 3 and 22; the name in field 2 may hold spaces and parentheses.
+/// Fields 3, 4 and 22; the name in field 2 may hold spaces and parentheses.
 fn parse_life(stat: &str) -> Option<Life> {
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
     let state = fields.next()?;
     Some(Life {
-        started: fields.nth(18)?.parse().ok()?,
+        parent: fields.next()?.parse().ok()?,
+        started: fields.nth(17)?.parse().ok()?,
         ended: matches!(state, "Z" | "X"),
     })
 }
@@ -223,8 +226,7 @@ fn clone3_with(
     // the child has its own copy of memory and stack (stack is 0), so it returns here like the parent. The
     // process has one thread, so no lock is held by a thread that the child lacks.
     let pid = unsafe { libc::syscall(libc::SYS_clone3, &raw mut args, size_of::<libc::clone_args>()) };
-    match pid {
-        -1 => Err(io::Error::last_os_error()),
+    match check(pid)? {
         0 => Ok(Forked::Child),
         pid => Ok(Forked::Parent(Child {
             pid: pid as u32,
@@ -248,8 +250,8 @@ fn clone_arguments(
         | libc::CLONE_NEWNET
         | libc::CLONE_NEWIPC
         | libc::CLONE_NEWUTS
-        | libc::CLONE_NEWCGROUP) as u64
-        | NEWTIME;
+        | libc::CLONE_NEWCGROUP
+        | libc::CLONE_NEWTIME) as u64;
     if namespaces & !NAMESPACES != 0 {
         return Err(io::Error::new(
             io::ErrorKind::InvalidInput,
@@ -262,17 +264,11 @@ fn clone_arguments(
     args.pidfd = ptr::from_mut(pidfd) as u64;
     args.exit_signal = exit_signal;
     if let Some(cgroup) = cgroup {
-        args.flags |= CLONE_INTO_CGROUP;
+        args.flags |= libc::CLONE_INTO_CGROUP;
         args.cgroup = cgroup.as_raw_fd() as u64;
     }
     Ok(args)
 }
-
-/// `libc` has it as a c_int, which overflows.
-const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
-
-/// CLONE_NEWTIME; `libc` has it as a negative-looking c_int only.
-pub const NEWTIME: u64 = 0x80;
 
 /// Creates a process that shares the caller's namespaces. See [`clone3`].
 ///
@@ -346,15 +342,6 @@ pub fn close_from(first: u32, keep: &[BorrowedFd<'_>]) -> io::Result<()> {
     Ok(())
 }
 
-/// Closes only these descriptors, for a newly forked process that does not need them.
-///
-/// # Errors
-/// As [`close_inherited`].
-pub fn close_some(descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
-    let mut numbers = descriptors.iter().map(|fd| fd.as_raw_fd() as u32);
-    numbers.try_for_each(|fd| close_range(fd, fd))
-}
-
 /// Closes a range of descriptors, one by one if a seccomp filter denies the call. Source: close_range(2),
 /// Linux 5.9.
 fn close_range(first: u32, last: u32) -> io::Result<()> {
@@ -409,12 +396,8 @@ pub fn reset_signals() {
             }
         }
     }
-    // SAFETY: all-zero is a valid sigset_t, which is live; the old mask is not asked for.
-    unsafe {
-        let mut none: libc::sigset_t = std::mem::zeroed();
-        libc::sigemptyset(&raw mut none);
-        libc::sigprocmask(libc::SIG_SETMASK, &raw const none, std::ptr::null_mut());
-    }
+    // SAFETY: all-zero is a valid and empty sigset_t, which is live; the old mask is not asked for.
+    unsafe { libc::sigprocmask(libc::SIG_SETMASK, &std::mem::zeroed(), ptr::null_mut()) };
 }
 
 /// Makes the usual termination signals end this process even as PID 1 of a namespace, which receives only
@@ -441,20 +424,6 @@ pub fn end_by_signals() {
 pub fn ignore_signal(signal: i32) {
     // SAFETY: SIG_IGN is a valid action for any signal; an unknown number changes nothing.
     unsafe { libc::signal(signal, libc::SIG_IGN) };
-}
-
-/// Sets the soft and hard limit of `resource` (`RLIMIT_*`) of this process.
-///
-/// # Errors
-/// `EPERM` when the hard limit would rise without CAP_SYS_RESOURCE.
-pub fn set_rlimit(resource: u32, soft: u64, hard: u64) -> io::Result<()> {
-    let limit = libc::rlimit {
-        rlim_cur: soft,
-        rlim_max: hard,
-    };
-    // SAFETY: `limit` is a live rlimit.
-    let done = unsafe { libc::setrlimit(resource as _, &raw const limit) };
-    check(done).map(drop)
 }
 
 /// Raises this process's file descriptor limit as far as allowed, and returns it.
@@ -623,6 +592,7 @@ mod tests {
         let life = |ended| {
             Some(Life {
                 started: 12345,
+                parent: 1,
                 ended,
             })
         };

@@ -8,11 +8,8 @@ use std::io;
 /// `ENOSYS` or `EPERM` under a seccomp filter that denies the call.
 pub fn number() -> io::Result<u64> {
     let mut bytes = [0_u8; 8];
-    // SAFETY: the buffer is live, writable and of the length given.
-    let count = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
     // Reads of up to 256 bytes are never short.
-    if count == -1 {
-        return Err(io::Error::last_os_error());
-    }
+    // SAFETY: the buffer is live, writable and of the length given.
+    crate::check(unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) })?;
     Ok(u64::from_ne_bytes(bytes))
 }

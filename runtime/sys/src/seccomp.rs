@@ -43,8 +43,7 @@ pub fn load_filter(filter: &[u8], flags: u64) -> io::Result<Option<OwnedFd>> {
             &raw const program,
         )
     };
-    match done {
-        -1 => Err(io::Error::last_os_error()),
+    match crate::check(done)? {
         fd if flags & libc::SECCOMP_FILTER_FLAG_NEW_LISTENER != 0 => {
             // SAFETY: with this flag the result is a descriptor that the kernel has just created, and nothing
             // else owns it.

@@ -45,6 +45,13 @@ pub(crate) fn get<const N: usize>(
     Ok((value, length))
 }
 
+/// Sets an option whose value holds no pointer.
+pub(crate) fn set(socket: BorrowedFd<'_>, level: c_int, name: c_int, value: &[u8]) -> io::Result<()> {
+    let length = value.len() as socklen_t;
+    // SAFETY: the kernel reads `length` live bytes, and no option that this crate sets has a pointer in them.
+    check(unsafe { setsockopt(socket.as_raw_fd(), level, name, value.as_ptr().cast(), length) }).map(drop)
+}
+
 /// Copies to the socket `to` the options in which `from` differs, as far as `to` accepts them. Equal options
 /// are left alone, because setting a buffer size ends its automatic tuning.
 pub fn copy(from: BorrowedFd<'_>, to: BorrowedFd<'_>) {
@@ -61,8 +68,7 @@ pub fn copy(from: BorrowedFd<'_>, to: BorrowedFd<'_>) {
                 // The kernel doubles what is set.
                 *size = (c_int::from_ne_bytes(*size) / 2).to_ne_bytes();
             }
-            // SAFETY: `value` has the `length` bytes that the kernel wrote, and no pointer among them.
-            unsafe { setsockopt(to.as_raw_fd(), level, name, value.as_ptr().cast(), length) };
+            let _ = set(to, level, name, &value[..length as usize]);
         }
     }
 }

@@ -2,12 +2,7 @@
 
 mod v1;
 
-use std::{
-    collections::HashMap,
-    fs,
-    io::{self, Write},
-    path::Path,
-};
+use std::{collections::HashMap, fs, io, path::Path};
 
 use libcgroups::common::{CgroupManager, ControllerOpt};
 use oci_spec::runtime::{LinuxMemory, LinuxNetwork, LinuxRdma, LinuxResources};
@@ -233,11 +228,7 @@ impl Cgroup {
     /// Writes to an existing v2 file.
     fn write(&self, file: &str, text: &str) -> io::Result<()> {
         let path = self.directories[0].1.join(file);
-        fs::OpenOptions::new()
-            .write(true)
-            .open(&path)
-            .and_then(|mut open| open.write_all(text.as_bytes()))
-            .context(|| format!("write {text:?} to {path:?}"))
+        super::files::write(&path, text).context(|| format!("write {text:?} to {path:?}"))
     }
 
     /// Sets the RDMA limits; `libcgroups` does not support this controller.

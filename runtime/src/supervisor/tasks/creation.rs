@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, io, os::fd::AsFd, path::Path, sync::Arc};
 
-use oci_spec::runtime::{LinuxNamespaceType, Spec};
+use oci_spec::runtime::LinuxNamespaceType;
 use rustix::{
     event::epoll::EventFlags,
     fs::{Mode, OFlags},
@@ -67,11 +67,9 @@ impl Tasks<'_> {
             .as_ref()
             .ok_or_else(|| invalid("the configuration has no process"))?;
         let terminal = process.terminal().unwrap_or(false);
-        let log = match log {
-            Some(path) => Some(Log::open(&path, log_max_bytes, log_files)?),
-            None => None,
-        };
-        let seccomp = self.filter(&spec)?;
+        let log = log.map(|path| Log::open(&path, log_max_bytes, log_files));
+        let log = log.transpose()?;
+        let seccomp = Filter::for_spec(&spec, self.node().map(|dir| dir.join("seccomp")).as_deref())?;
         let domain = Domain::of(&spec);
         let keyring = container::keyring::unique_name(&id)?;
         let stdin = if stdin { Stdin::Pipe } else { Stdin::Null };
@@ -183,14 +181,6 @@ impl Tasks<'_> {
     /// Returns the directory that all pods of the node share: `<run dir>` for `<run dir>/pods/<uid>`.
     fn node(&self) -> Option<&Path> {
         self.sandbox.dir.parent()?.parent()
-    }
-
-    fn filter(&self, spec: &Spec) -> io::Result<Option<Filter>> {
-        let Some(profile) = spec.linux().as_ref().and_then(|l| l.seccomp().as_ref()) else {
-            return Ok(None);
-        };
-        let cache = self.node().map(|dir| dir.join("seccomp"));
-        Filter::compile(profile, cache.as_deref()).map(Some)
     }
 
     /// Selects a container's namespaces from the pod's settings and its own list.

@@ -13,7 +13,6 @@ use crate::{
     error::invalid,
     supervisor::{
         Exec,
-        output::duplicate,
         protocol::StreamKinds,
         task::{Stdin, streams},
     },
@@ -56,7 +55,7 @@ impl Tasks<'_> {
         let _ = running.notes;
         let number = self.next_exec;
         self.next_exec += 1;
-        let console = running.console.as_ref().map(duplicate).transpose()?;
+        let console = running.console.as_ref().map(OwnedFd::try_clone).transpose()?;
         let pid = running.child.pid;
         self.execs.insert(
             number,

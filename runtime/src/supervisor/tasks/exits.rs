@@ -85,11 +85,9 @@ impl Tasks<'_> {
 }
 
 fn exit(status: WaitStatus, oom_killed: bool) -> Exit {
-    let signal = status.terminating_signal();
-    let code = status.exit_status().or(signal.map(|s| 128 + s)).unwrap_or(255);
     Exit {
-        code,
-        signal,
+        code: crate::container::exit_code(status),
+        signal: status.terminating_signal(),
         oom_killed,
         finished_at: now(),
     }

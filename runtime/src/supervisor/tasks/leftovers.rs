@@ -76,21 +76,17 @@ fn select(
 }
 
 fn children_by_parent() -> BTreeMap<u32, Vec<Process>> {
-    // The parent and the start time are fields 4 and 22 of proc_pid_stat(5). The name in field 2 may hold any
-    // byte.
-    let read = |pid: u32| {
-        let stat = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
-        let stat = String::from_utf8_lossy(&stat);
-        let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
-        let parent = fields.nth(1)?.parse().ok()?;
-        let start_time = fields.nth(17)?.parse().ok()?;
-        Some((parent, Process { pid, start_time }))
-    };
     let mut children: BTreeMap<u32, Vec<Process>> = BTreeMap::new();
     // A process that cannot be read is not killed, because it may not be the pod's.
     for name in skiff_sys::file::names("/proc").unwrap_or_default() {
-        if let Some((parent, process)) = name.to_str().and_then(|name| read(name.parse().ok()?)) {
-            children.entry(parent).or_default().push(process);
+        if let Some(pid) = name.to_str().and_then(|name| name.parse().ok())
+            && let Ok(life) = skiff_sys::process::life(pid)
+        {
+            let start_time = life.started;
+            children
+                .entry(life.parent)
+                .or_default()
+                .push(Process { pid, start_time });
         }
     }
     children

@@ -13,7 +13,6 @@ use std::{
     collections::BTreeMap,
     io,
     os::fd::{AsFd, OwnedFd},
-    time::{SystemTime, UNIX_EPOCH},
 };
 
 use oci_spec::runtime::LinuxResources;
@@ -23,7 +22,7 @@ use skiff_sys::process::pidfd_signal;
 use self::{execs::ExecProcess, pause::Pause};
 use super::{
     ContainerState, Event, Redirect, Sandbox,
-    protocol::{self, STATE},
+    protocol::{self, Hello, STATE},
     server::Poll,
     task::Task,
 };
@@ -46,8 +45,8 @@ pub(super) struct Tasks<'a> {
     redirect: Option<Redirect>,
     /// The pod's user namespace, if it has one.
     users: Option<OwnedFd>,
-    pid: u32,
-    start_time: u64,
+    /// The supervisor's identity.
+    pub hello: Hello,
     cgroup: Option<Cgroup>,
     pause: Option<Pause>,
     tasks: BTreeMap<String, Task>,
@@ -60,9 +59,7 @@ pub(super) struct Tasks<'a> {
 }
 
 fn now() -> i64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |d| d.as_nanos() as i64)
+    jiff::Timestamp::now().as_nanosecond() as i64
 }
 
 fn not_found(id: &str) -> io::Error {
@@ -74,23 +71,20 @@ fn not_found(id: &str) -> io::Error {
 
 impl<'a> Tasks<'a> {
     /// Creates the pod's cgroup and, when asked for, its shared PID namespace.
-    pub fn new(
-        sandbox: &'a Sandbox,
-        redirect: Option<Redirect>,
-        users: Option<OwnedFd>,
-        pid: u32,
-        start_time: u64,
-    ) -> io::Result<Self> {
-        let cgroup = match sandbox.cgroup.as_deref() {
-            Some(path) => Some(Cgroup::create(path)?),
-            None => None,
+    pub fn new(sandbox: &'a Sandbox, redirect: Option<Redirect>, users: Option<OwnedFd>) -> io::Result<Self> {
+        let pid = std::process::id();
+        let hello = Hello {
+            pid,
+            start_time: container::exec::start_time(pid)?,
+            protocol: protocol::VERSION,
         };
+        let cgroup = sandbox.cgroup.as_deref().map(Cgroup::ours).transpose()?;
+        cgroup.iter().try_for_each(Cgroup::make)?;
         let mut tasks = Tasks {
             sandbox,
             redirect,
             users,
-            pid,
-            start_time,
+            hello,
             cgroup,
             pause: None,
             tasks: BTreeMap::new(),
@@ -158,8 +152,8 @@ impl<'a> Tasks<'a> {
         let state = PodState {
             version: PodState::VERSION,
             protocol: protocol::VERSION,
-            pid: self.pid,
-            start_time: self.start_time,
+            pid: self.hello.pid,
+            start_time: self.hello.start_time,
             sandbox: self.sandbox.clone(),
             redirect: self.redirect.clone(),
             cgroup: self.cgroup.clone(),
@@ -294,11 +288,9 @@ impl<'a> Tasks<'a> {
 
     pub fn stop(&mut self, poll: &mut Poll) -> io::Result<()> {
         let ids: Vec<String> = self.tasks.keys().cloned().collect();
-        let mut first_error = None;
+        let mut result = Ok(());
         for id in ids {
-            if let Err(e) = self.remove(poll, &id) {
-                first_error.get_or_insert(e);
-            }
+            result = result.and(self.remove(poll, &id));
         }
         if self.sandbox.host_pid && self.cgroup.is_none() {
             // A daemon may have left its container's mount namespace.
@@ -311,12 +303,10 @@ impl<'a> Tasks<'a> {
         if let Some(cgroup) = self.cgroup.clone() {
             match cgroup.remove(|| self.reap(poll)) {
                 Ok(()) => self.cgroup = None,
-                Err(e) => {
-                    first_error.get_or_insert(e);
-                }
+                failed => result = result.and(failed),
             }
         }
-        first_error.map_or(Ok(()), Err)
+        result
     }
 }
 

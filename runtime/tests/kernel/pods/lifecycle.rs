@@ -35,19 +35,16 @@ pub const TESTS: &[Test] = &[
         exit_during_removal,
     ),
     ("pod_supervisor_is_ready_before_it_is_asked_for", spare),
-    ("pod_spawner_has_not_what_it_is_started_without", without),
+    ("pod_spawner_exits_with_its_owner", spawner_exit),
 ];
 
-fn without(_: &World) -> Outcome {
-    let (read, write) = rustix::pipe::pipe()?;
-    let spawner = Spawner::start_without(&[write.as_fd()])?;
-    drop(write);
+fn spawner_exit(_: &World) -> Outcome {
+    let spawner = Spawner::start()?;
     let soon = Timespec {
         tv_sec: 10,
         tv_nsec: 0,
     };
     let ends = |fd| poll(&mut [PollFd::from_borrowed_fd(fd, PollFlags::IN)], Some(&soon));
-    ensure!(ends(read.as_fd())? == 1, "the spawner has it still");
     let end = spawner.pidfd().try_clone_to_owned()?;
     drop(spawner);
     ensure!(ends(end.as_fd())? == 1, "the spawner goes on");
