@@ -5,7 +5,6 @@ use std::{io, time::Duration};
 
 use futures::TryStreamExt as _;
 use skiff_protocol::image::Blob;
-use tracing::Instrument as _;
 
 use crate::{
     BlobKey, Chunks, Error, Image, ImageStore, Origin, Progress, Reader,
@@ -38,9 +37,7 @@ impl ImageStore {
         digest: &str,
         nodes: Vec<String>,
     ) -> Result<Image, Error> {
-        let span = tracing::info_span!("pull", image = reference);
         self.pull_from_holders(Holders::new(self, reference, nodes), digest, None)
-            .instrument(span)
             .await
     }
 
@@ -58,12 +55,10 @@ impl ImageStore {
             repository: Some(crate::repository(&parse(reference)?)),
             ..Holders::new(self, reference, nodes)
         };
-        let span = tracing::info_span!("pull", image = reference);
-        self.pull_from_holders(holders, digest, reader)
-            .instrument(span)
-            .await
+        self.pull_from_holders(holders, digest, reader).await
     }
 
+    #[tracing::instrument(name = "pull", skip_all, fields(image = holders.name))]
     async fn pull_from_holders(
         &self,
         holders: Holders<'_>,

@@ -59,6 +59,7 @@ impl ImageStore {
     }
 
     /// Unpacks the layers of an archive's images for this platform, unless they may be reused; blocks.
+    #[tracing::instrument(name = "import", skip_all)]
     pub fn unpack(&self, archive: &Archive, progress: &Progress) -> Result<Import, Error> {
         let mut delivered = BTreeSet::new();
         let unpack = |image: LocalImage| {

@@ -1,15 +1,8 @@
 //! The store's index: one small file, replaced as a whole under a lock, so that several processes can use one
 //! store.
 
-use std::{
-    collections::BTreeMap,
-    fs::{File, OpenOptions},
-    os::unix::fs::OpenOptionsExt,
-    path::{Path, PathBuf},
-    time::SystemTime,
-};
+use std::{collections::BTreeMap, fs::File, path::Path, time::SystemTime};
 
-use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use skiff_support::AtomicFile;
 
@@ -262,20 +255,11 @@ impl Index {
     }
 }
 
-/// Holds the store's lock until dropped.
+/// Locks the file `lock` in `dir` until the result is dropped.
 pub fn lock(dir: &Path) -> Result<File, Error> {
-    let path: PathBuf = dir.join("lock");
-    let open = || -> std::io::Result<File> {
-        let file = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .mode(0o600)
-            .open(&path)?;
-        flock(&file, FlockOperation::LockExclusive)?;
-        Ok(file)
-    };
-    open().map_err(|e| Error::store("lock", &path, e))
+    let path = dir.join("lock");
+    let locked = skiff_support::open_private(&path).and_then(|file| file.lock().map(|()| file));
+    locked.map_err(|e| Error::store("lock", &path, e))
 }
 
 #[cfg(test)]

@@ -57,7 +57,6 @@ use std::{
 
 use oci_spec::distribution::Reference;
 use parking_lot::Mutex;
-use rustix::fs::{FlockOperation, flock};
 use skiff_tasks::shares::Limiter;
 
 pub use archive::{Archive, Section, Upload};
@@ -77,7 +76,6 @@ pub use registry::{
 };
 use scratch::Scratch;
 pub use survey::{PendingSurvey, Survey};
-use tracing::Instrument as _;
 pub use user_cache::UserCache;
 pub use user_files::{HostUser, LoginSharing, UserFiles};
 
@@ -401,6 +399,7 @@ impl ImageStore {
     }
 
     /// Pulls like [`Self::pull_with`], and notes in `answers` how the registry and its mirrors have answered.
+    #[tracing::instrument(name = "pull", skip_all, fields(image = reference))]
     pub async fn pull_noting(
         &self,
         reference: &str,
@@ -408,14 +407,12 @@ impl ImageStore {
         progress: &Progress,
         answers: &mut Answers,
     ) -> Result<Image, Error> {
-        let span = tracing::info_span!("pull", image = reference);
-        registry::pull(self, &parse(reference)?, keyring, progress, answers)
-            .instrument(span)
-            .await
+        registry::pull(self, &parse(reference)?, keyring, progress, answers).await
     }
 
     /// Asks the registry or its mirrors for the digest of a name, with the credentials of
     /// [`Self::pull_with`]. Stores nothing.
+    #[tracing::instrument(skip_all, fields(image = reference))]
     pub async fn resolve(&self, reference: &str, keyring: &Keyring) -> Result<String, Error> {
         registry::resolve(self, &parse(reference)?, keyring).await
     }
@@ -495,7 +492,7 @@ impl ImageStore {
                 copy.append(bytes);
             }
         };
-        let (digest, _) = layer::unpack(compressed, dir.path(), self.inner.options, observe)
+        let digest = layer::unpack(compressed, dir.path(), self.inner.options, observe)
             .map_err(|e| Error::store("unpack", &target, e))?;
         if digest != diff_id {
             let text = format!("its content has the digest {digest}");
@@ -611,7 +608,7 @@ fn sweep(dir: &Path) -> Result<(), Error> {
     {
         let path = entry.path();
         match File::open(path.join("lock")) {
-            Ok(marker) if flock(&marker, FlockOperation::NonBlockingLockExclusive).is_err() => {}
+            Ok(marker) if marker.try_lock().is_err() => {}
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {}
             // A directory without a marker is the leftover of a failed removal.
             _ => scratch::discard(&path),
@@ -626,12 +623,7 @@ fn own_tmp(dir: &Path) -> Result<(Scratch, File), Error> {
     sweep(dir)?;
     let tmp = dir.join("tmp");
     let own = Scratch::create(&tmp, "process-").map_err(|e| Error::store("create", &tmp, e))?;
-    let lock = File::create(own.path().join("lock"))
-        .and_then(|file| {
-            flock(&file, FlockOperation::LockExclusive)?;
-            Ok(file)
-        })
-        .map_err(|e| Error::store("lock", own.path(), e))?;
+    let lock = index::lock(own.path())?;
     Ok((own, lock))
 }
 

@@ -69,6 +69,7 @@ impl ImageStore {
     /// Removes the images whose tags have all moved to other images and, with `pulled`, all that came from a
     /// registry; blocks. Those that `keep` names stay, and so do those in use and those that `survey` does
     /// not give up.
+    #[tracing::instrument(name = "prune_images", skip_all)]
     pub fn prune(&self, pulled: bool, keep: &[String], survey: &Survey) -> Result<Pruned, Error> {
         let dir = &self.inner.config.dir;
         let cached = if pulled {
@@ -128,6 +129,7 @@ impl ImageStore {
     /// `bytes` are freed or no such image is left; blocks. The blob cache and the layers of unfinished pulls
     /// are removed first. Returns the bytes freed. Images in use stay, and so do those that `survey` does not
     /// give up.
+    #[tracing::instrument(name = "collect_images", skip_all)]
     pub fn free(&self, bytes: u64, before: SystemTime, survey: &Survey) -> Result<u64, Error> {
         let dir = &self.inner.config.dir;
         let mut freed = if bytes > 0 {

@@ -116,6 +116,7 @@ impl Puller {
     }
 }
 
+#[tracing::instrument(name = "ensure_image", skip_all, fields(container = container.name))]
 async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Source, PullFailure> {
     let name = container.image.clone().unwrap_or_default();
     if let Some(path) = name.strip_prefix(BUNDLE) {
@@ -130,8 +131,21 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
     let field = Some(pod::field_path(container, pod));
     let policy = container.image_pull_policy.as_deref().unwrap_or("IfNotPresent");
     let event = |severity, reason, text| puller.node.events.pod(pod, field.clone(), severity, reason, text);
-    let fail =
-        |error: &skiff_image::Error, hint: &str| failed(puller, pod, field.clone(), &name, error, hint);
+    // Each failed attempt ends with two events: one with its cause, and one with the status's reason.
+    let failure = |reason, event_reason, event_text, message| {
+        event(Severity::Warning, event_reason, event_text);
+        event(Severity::Warning, "Failed", format!("Error: {reason}"));
+        PullFailure { reason, message }
+    };
+    let fail = |error: &skiff_image::Error, hint: &str| {
+        let message = chain(error) + hint;
+        if let skiff_image::Error::InvalidName { .. } = error {
+            let text = format!("Failed to apply default image tag \"{name}\": {message}");
+            return failure("InvalidImageName", "InspectFailed", text.clone(), text);
+        }
+        let text = format!("Failed to pull image \"{name}\": {message}");
+        failure("ErrImagePull", "Failed", text, message)
+    };
     let full_name = skiff_image::name(&name).map_err(|error| fail(&error, ""))?;
     // The store is searched under any policy, so that while the disk hangs the pod waits in its lane, and
     // retried pulls add no threads.
@@ -252,12 +266,8 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
             let hint = hint(puller, &name, local).await;
             let message =
                 format!("Container image \"{name}\" is not present with pull policy of Never{hint}");
-            event(Severity::Warning, "ErrImageNeverPull", message.clone());
-            record_failure(puller, pod, field.clone(), "ErrImageNeverPull");
-            return Err(PullFailure {
-                reason: "ErrImageNeverPull",
-                message,
-            });
+            let reason = "ErrImageNeverPull";
+            return Err(failure(reason, reason, message.clone(), message));
         }
         (Plan::Undecided, _, Err(error)) => {
             let operation = "ask whether the cluster has it".into();
@@ -341,6 +351,7 @@ fn resolves_to(resolution: &Resolution, image: &Image) -> bool {
 
 /// Asks again about an image that has started while no server answered, as after every start of a cluster.
 /// Warns unless the name still leads to it.
+#[tracing::instrument(name = "confirm_image", skip_all, fields(image = name))]
 async fn confirm(cluster: Cluster, pod: Pod, field: Option<String>, name: String, image: Image) {
     let answer = async {
         loop {
@@ -422,70 +433,12 @@ async fn hint(puller: &Puller, name: &str, local: Local) -> String {
 fn format_duration(span: Duration) -> String {
     let ms = span.as_millis();
     let minutes = ms / 60_000;
-    let ms = ms % 60_000;
-    match (minutes, ms) {
-        (0, 0) => "0s".into(),
-        (0, 1..1000) => format!("{ms}ms"),
-        (0, _) => format!("{}s", Decimal(ms)),
-        (minutes, ms) => format!("{minutes}m{}s", Decimal(ms)),
+    let seconds = (ms % 60_000) as f64 / 1000.0;
+    match ms {
+        1..1000 => format!("{ms}ms"),
+        60_000.. => format!("{minutes}m{seconds}s"),
+        _ => format!("{seconds}s"),
     }
-}
-
-/// Thousandths, displayed as a decimal number without trailing zeros.
-struct Decimal(u128);
-
-impl std::fmt::Display for Decimal {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let text = format!("{}.{:03}", self.0 / 1000, self.0 % 1000);
-        f.write_str(text.trim_end_matches('0').trim_end_matches('.'))
-    }
-}
-
-fn failed(
-    puller: &Puller,
-    pod: &Pod,
-    field: Option<String>,
-    name: &str,
-    error: &skiff_image::Error,
-    hint: &str,
-) -> PullFailure {
-    let message = chain(error) + hint;
-    if let skiff_image::Error::InvalidName { .. } = error {
-        let text = format!("Failed to apply default image tag \"{name}\": {message}");
-        puller.node.events.pod(
-            pod,
-            field.clone(),
-            Severity::Warning,
-            "InspectFailed",
-            text.clone(),
-        );
-        record_failure(puller, pod, field, "InvalidImageName");
-        return PullFailure {
-            reason: "InvalidImageName",
-            message: text,
-        };
-    }
-    let text = format!("Failed to pull image \"{name}\": {message}");
-    puller
-        .node
-        .events
-        .pod(pod, field.clone(), Severity::Warning, "Failed", text);
-    record_failure(puller, pod, field, "ErrImagePull");
-    PullFailure {
-        reason: "ErrImagePull",
-        message,
-    }
-}
-
-/// Records the event that ends each failed attempt to get an image.
-fn record_failure(puller: &Puller, pod: &Pod, field: Option<String>, reason: &str) {
-    puller.node.events.pod(
-        pod,
-        field,
-        Severity::Warning,
-        "Failed",
-        format!("Error: {reason}"),
-    );
 }
 
 fn bundle(path: PathBuf, paths: &HostPaths) -> Result<Source, PullFailure> {

@@ -131,6 +131,7 @@ impl Transfers {
     }
 
     /// Serves a stream to its end.
+    #[tracing::instrument(name = "transfer", skip_all, fields(?from))]
     pub async fn serve(&self, from: Caller, stream: Box<dyn Duplex>) {
         let place = match &from {
             Caller::Server => Some("".into()),
@@ -156,7 +157,7 @@ impl Transfers {
             .timer(TokioTimer::new())
             .header_read_timeout(IDLE_TIMEOUT);
         if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {
-            tracing::debug!(?from, %error, "a transfer stream failed");
+            tracing::debug!(%error, "a transfer stream failed");
         }
     }
 }

@@ -8,6 +8,7 @@ use http_body_util::Empty;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use rustls::{ClientConfig, pki_types::ServerName};
+use skiff_support::{backoff::Backoff, chain};
 use tokio::net::UnixStream;
 use tokio_rustls::TlsConnector;
 use tokio_util::{
@@ -65,43 +66,35 @@ pub enum TunnelError {
 }
 
 /// Keeps a tunnel open until `stop`: reconnects with exponential backoff, which a working tunnel resets.
+#[tracing::instrument(name = "tunnel", skip_all, fields(server = config.server))]
 pub async fn run(config: Config, node: Arc<dyn Node>, stop: CancellationToken) {
-    let mut pause = FIRST_RETRY_DELAY;
-    loop {
-        let ended = tokio::select! {
-            ended = serve(&config, &node, &mut pause) => ended,
-            () = stop.cancelled() => return,
-        };
+    let mut backoff = Backoff::new(FIRST_RETRY_DELAY, MAX_RETRY_DELAY);
+    while let Some(ended) = stop
+        .run_until_cancelled(serve(&config, &node, &mut backoff))
+        .await
+    {
+        let pause = backoff.next_delay();
         match ended {
             Ok(()) => tracing::info!("the API server closed the tunnel"),
-            Err(error) => {
-                let error = skiff_support::chain(&error);
-                tracing::debug!(error, pause = ?pause, "no tunnel to the API server");
-            }
+            Err(error) => tracing::debug!(error = chain(&error), ?pause, "no tunnel to the API server"),
         }
-        tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            () = stop.cancelled() => return,
-        }
-        pause = skiff_support::backoff::doubled(pause, MAX_RETRY_DELAY);
+        stop.run_until_cancelled(tokio::time::sleep(pause)).await;
     }
 }
 
 /// One tunnel, from dial to end.
-async fn serve(config: &Config, node: &Arc<dyn Node>, pause: &mut Duration) -> Result<(), TunnelError> {
+async fn serve(config: &Config, node: &Arc<dyn Node>, backoff: &mut Backoff) -> Result<(), TunnelError> {
     let path = format!("/skiff/v1/nodes/{}/tunnel", config.node);
     let socket = upgrade(config, &path, PROTOCOL).await?;
-    *pause = FIRST_RETRY_DELAY;
-    tracing::debug!(server = %config.server, "tunnel to the API server is open");
+    backoff.reset();
+    tracing::debug!("tunnel to the API server is open");
     let mut settings = yamux::Config::default();
     settings.set_max_num_streams(MAX_STREAMS);
     settings.set_max_connection_receive_window(None);
     let mut connection = yamux::Connection::new(socket.compat(), settings, yamux::Mode::Server);
     // Polling for new streams is what moves the bytes of all of them.
     while let Some(stream) = poll_fn(|cx| connection.poll_next_inbound(cx)).await {
-        let stream = stream?.compat();
-        let node = node.clone();
-        tokio::spawn(async move { server::serve(TokioIo::new(stream), node).await });
+        tokio::spawn(server::serve(TokioIo::new(stream?.compat()), node.clone()));
     }
     Ok(())
 }

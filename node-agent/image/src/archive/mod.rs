@@ -214,14 +214,10 @@ fn resolve(
 ) -> Result<LocalImage> {
     let mut search = Search::on(host.clone());
     let mut digests = vec![entry.digest.clone()];
-    let mut step = search.visit(&files.blob(&entry.digest)?)?;
     let manifest = loop {
-        match step {
+        match search.visit(&files.blob(&digests[digests.len() - 1])?)? {
             Step::Found(manifest) => break manifest,
-            Step::Read(digest) => {
-                step = search.visit(&files.blob(&digest)?)?;
-                digests.push(digest);
-            }
+            Step::Read(digest) => digests.push(digest),
         }
     };
     // `ref.name` alone may be a bare tag, which names nothing.

@@ -160,7 +160,7 @@ impl Archive {
                 } else {
                     "layer.v1.tar+zstd"
                 };
-                add(kind, hashing.finish().0, file)
+                add(kind, hashing.finish(), file)
             } else {
                 add("layer.v1.tar", diff_id.clone(), file)
             });

@@ -263,7 +263,7 @@ impl ImageStore {
             let mut content = HashingReader::new(&file);
             io::copy(&mut content, &mut io::sink())?;
             // The link count is 0 if an upload has replaced the file meanwhile.
-            if content.finish().0 != key.id && file.metadata()?.nlink() > 0 {
+            if content.finish() != key.id && file.metadata()?.nlink() > 0 {
                 tracing::warn!(?path, "deleting a corrupt blob");
                 std::fs::remove_file(path)?;
             }

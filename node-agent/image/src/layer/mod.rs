@@ -43,8 +43,8 @@ pub struct Options {
 }
 
 /// Unpacks a layer, compressed or not (gzip and zstd are detected by their magic numbers), into `dir`, which
-/// exists and is empty. Returns the digest of the uncompressed tar, `sha256:…` (the layer's diff id), and its
-/// length in bytes. `observe` gets the bytes of that tar.
+/// exists and is empty. Returns the digest of the uncompressed tar, `sha256:…` (the layer's diff id).
+/// `observe` gets the bytes of that tar.
 ///
 /// # Errors
 /// I/O errors with the entry's path; `InvalidData` for what is not a layer.
@@ -53,7 +53,7 @@ pub fn unpack(
     dir: &Path,
     options: Options,
     observe: impl FnMut(&[u8]) + Send,
-) -> io::Result<(String, u64)> {
+) -> io::Result<String> {
     let root = openat(
         CWD,
         dir,

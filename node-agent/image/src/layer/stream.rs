@@ -17,13 +17,13 @@ pub fn is_compressed(magic: &[u8]) -> bool {
     magic.starts_with(GZIP_MAGIC) || magic == ZSTD_MAGIC
 }
 
-/// Gives the uncompressed bytes to `consume`, and returns the digest and length of all of them, including
+/// Gives the uncompressed bytes to `consume`, and returns the digest of all of them, including
 /// those that it leaves. `observe` gets all of them, on the thread that decompresses.
 pub fn read_ahead(
     compressed: impl Read + Send,
     mut observe: impl FnMut(&[u8]) + Send,
     consume: impl FnOnce(&mut Queue) -> io::Result<()>,
-) -> io::Result<(String, u64)> {
+) -> io::Result<String> {
     let (sender, chunks) = mpsc::sync_channel(QUEUED_CHUNKS);
     let (spent, spare) = mpsc::channel::<Vec<u8>>();
     let produce = move || {
@@ -108,11 +108,10 @@ pub fn decompress<'r>(mut reader: impl Read + 'r) -> io::Result<Box<dyn Read + '
     })
 }
 
-/// A reader that hashes and counts the bytes read.
+/// A reader that hashes the bytes read.
 pub struct HashingReader<R> {
     inner: R,
     hash: Sha256,
-    length: u64,
 }
 
 impl<R: Read> HashingReader<R> {
@@ -121,14 +120,12 @@ impl<R: Read> HashingReader<R> {
         Self {
             inner,
             hash: Sha256::new(),
-            length: 0,
         }
     }
 
-    /// Returns the `sha256:…` digest and the length of the bytes read.
-    pub fn finish(self) -> (String, u64) {
-        let digest = format!("sha256:{}", hex::encode(self.hash.finalize()));
-        (digest, self.length)
+    /// Returns the `sha256:…` digest of the bytes read.
+    pub fn finish(self) -> String {
+        format!("sha256:{}", hex::encode(self.hash.finalize()))
     }
 }
 
@@ -136,7 +133,6 @@ impl<R: Read> Read for HashingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.inner.read(buffer)?;
         self.hash.update(&buffer[..length]);
-        self.length += length as u64;
         Ok(length)
     }
 }

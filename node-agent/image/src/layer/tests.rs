@@ -64,7 +64,7 @@ impl Layer {
     }
 }
 
-fn unpack_to(layer: Layer) -> (tempfile::TempDir, io::Result<(String, u64)>) {
+fn unpack_to(layer: Layer) -> (tempfile::TempDir, io::Result<String>) {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("layer")).unwrap();
     std::fs::write(dir.path().join("outside"), "safe").unwrap();
@@ -190,8 +190,8 @@ fn the_digest_is_of_the_uncompressed_bytes_whatever_the_compression() {
     let zstd = zstd::encode_all(&plain[..], 1).unwrap();
     for compressed in [plain.clone(), gzip.finish().unwrap(), zstd] {
         let dir = tempfile::tempdir().unwrap();
-        let (digest, length) = unpack(io::Cursor::new(compressed), dir.path(), OPTIONS, |_| {}).unwrap();
-        assert_eq!((digest, length), (expected.clone(), plain.len() as u64));
+        let digest = unpack(io::Cursor::new(compressed), dir.path(), OPTIONS, |_| {}).unwrap();
+        assert_eq!(digest, expected);
     }
 }
 

@@ -174,7 +174,6 @@ impl<'a> Pull<'a> {
 
     /// Tries the routes that may resolve the tag, or else serve the digest.
     async fn try_routes<G: Goal>(&self, answers: &mut Answers) -> Result<G::Output, Error> {
-        let reference = self.reference;
         let mut routes = self.routes();
         routes.retain(|route| match self.digest {
             Some(_) => route.can_pull(),
@@ -190,7 +189,7 @@ impl<'a> Pull<'a> {
                 Ok(output) => return Ok(output),
                 Err(error) => {
                     let reason = format!("{:#}", anyhow::Error::new(error));
-                    tracing::warn!(%reference, mirror = mirror.address, error = reason, "mirror failed");
+                    tracing::warn!(mirror = mirror.address, error = reason, "mirror failed");
                     failures.push((mirror.address.clone(), reason));
                 }
             }

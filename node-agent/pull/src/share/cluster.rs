@@ -39,7 +39,8 @@ pub struct Cluster(pub Arc<NodeContext>);
 impl Cluster {
     /// Looks up a full image name.
     pub async fn resolve(&self, name: &str, limit: Duration) -> Result<Resolution, RequestError> {
-        match self.ask(Method::GET, &format!("names/{name}"), limit).await {
+        let path = format!("names/{name}");
+        match self.send(Method::GET, &path, Vec::new(), limit).await {
             // No cluster image has a name that a URL cannot hold.
             Err(RequestError::Api(kube::Error::HttpError(_))) => Ok(Resolution::Unknown),
             result => result,
@@ -51,7 +52,8 @@ impl Cluster {
     pub async fn similar(&self, reference: &str) -> Option<String> {
         let tag = if reference.contains(':') { "" } else { ":latest" };
         let path = format!("similar/{reference}{tag}");
-        self.ask(Method::GET, &path, OPTIONAL_TIMEOUT).await.ok()?
+        let similar = self.send(Method::GET, &path, Vec::new(), OPTIONAL_TIMEOUT);
+        similar.await.ok()?
     }
 
     /// Asks a server about the images in `store`.
@@ -99,15 +101,6 @@ impl Cluster {
         self.send(Method::POST, path, body, limit).await
     }
 
-    async fn ask<T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-        limit: Duration,
-    ) -> Result<T, RequestError> {
-        self.send(method, path, Vec::new(), limit).await
-    }
-
     async fn send<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -129,7 +122,7 @@ impl Peers for Cluster {
     async fn enlist(&self, blob: &BlobKey, failed: Option<&str>) -> Turn {
         let query = failed.map(|node| format!("?failed={node}")).unwrap_or_default();
         let path = format!("sources/{}{query}", blob.id());
-        let turn = self.ask(Method::POST, &path, OPTIONAL_TIMEOUT).await;
+        let turn = self.send(Method::POST, &path, Vec::new(), OPTIONAL_TIMEOUT).await;
         // Without the servers' answer, the node fetches the blob itself.
         turn.unwrap_or(Turn::Alone)
     }

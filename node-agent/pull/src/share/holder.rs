@@ -200,6 +200,7 @@ impl Holder {
 
 #[async_trait::async_trait]
 impl Handler for Holder {
+    #[tracing::instrument(name = "image_request", skip_all, fields(path = request.uri().path()))]
     async fn answer(&self, from: &Caller, request: Request<Incoming>) -> Response<Body> {
         self.route(from, request).await.unwrap_or_else(|error| {
             let code = match error.kind() {

@@ -1,10 +1,10 @@
 //! Detects that a log file grew or was rotated: by inotify(7), or by polling when the user's instances or
 //! watches are used up.
 
-use std::{io, mem::MaybeUninit, os::fd::OwnedFd, path::Path, time::Duration};
+use std::{io, os::fd::OwnedFd, path::Path, time::Duration};
 
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
-use tokio::io::unix::AsyncFd;
+use tokio::io::{Interest, unix::AsyncFd};
 
 /// The interval at which a log is read without inotify.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -46,23 +46,6 @@ fn watch(dir: &Path) -> io::Result<AsyncFd<OwnedFd>> {
 
 /// Waits for one or more events, and discards them.
 async fn events(inotify: &AsyncFd<OwnedFd>) -> io::Result<()> {
-    loop {
-        let mut ready = inotify.readable().await?;
-        let mut buffer = [MaybeUninit::uninit(); 4096];
-        let mut reader = inotify::Reader::new(ready.get_inner(), &mut buffer);
-        let mut seen = false;
-        let ended = loop {
-            match reader.next() {
-                Ok(_) => seen = true,
-                Err(error) => break error,
-            }
-        };
-        if ended != rustix::io::Errno::AGAIN {
-            return Err(ended.into());
-        }
-        ready.clear_ready();
-        if seen {
-            return Ok(());
-        }
-    }
+    let discard = |fd: &OwnedFd| Ok(rustix::io::read(fd, &mut [0_u8; 4096])?);
+    inotify.async_io(Interest::READABLE, discard).await.map(drop)
 }

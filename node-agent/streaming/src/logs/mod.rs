@@ -23,6 +23,7 @@ use tokio::{
     sync::mpsc,
 };
 use tokio_stream::wrappers::ReceiverStream;
+use tracing::Instrument as _;
 
 use crate::{
     LineFilter, LogFiles, LogFormat, Node, NodeError,
@@ -54,20 +55,17 @@ struct Options {
 
 impl Options {
     fn parse(query: &Query, now: Timestamp) -> Result<Self, NodeError> {
-        let number = |key: &str| match query.get(key).filter(|v| !v.is_empty()) {
-            None => Ok(None),
-            Some(text) => match text.parse::<u64>() {
-                Ok(number) => Ok(Some(number)),
-                Err(_) => Err(bad_request(format!("invalid value {text:?} for {key}"))),
-            },
+        let number = |key: &str| {
+            let text = query.get(key).filter(|v| !v.is_empty());
+            let parse = |text: &str| {
+                text.parse::<u64>()
+                    .map_err(|_| bad_request(format!("invalid value {text:?} for {key}")))
+            };
+            text.map(parse).transpose()
         };
-        let since_time = match query.get("sinceTime").filter(|v| !v.is_empty()) {
-            None => None,
-            Some(text) => Some(
-                text.parse::<Timestamp>()
-                    .map_err(|e| bad_request(format!("invalid sinceTime: {e}")))?,
-            ),
-        };
+        let since_time = query.get("sinceTime").filter(|v| !v.is_empty());
+        let since_time = since_time.map(str::parse::<Timestamp>).transpose();
+        let since_time = since_time.map_err(|e| bad_request(format!("invalid sinceTime: {e}")))?;
         let since_seconds = number("sinceSeconds")?;
         if since_time.is_some() && since_seconds.is_some() {
             return Err(bad_request(
@@ -120,10 +118,11 @@ pub async fn answer(
         message: format!("failed to open the log file: {error}"),
     })?;
     let (sender, receiver) = mpsc::channel(QUEUE);
-    tokio::spawn(async move {
+    let send = async move {
         let _admitted = admitted;
         reader.send(&options, Output::new(sender, &options)).await;
-    });
+    };
+    tokio::spawn(send.in_current_span());
     let frames = ReceiverStream::new(receiver).map(|chunk| chunk.map(Frame::data));
     Ok(typed("text/plain", BodyExt::boxed(StreamBody::new(frames))))
 }

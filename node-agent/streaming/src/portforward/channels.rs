@@ -14,7 +14,10 @@ use super::{CHUNK, Pod};
 use crate::{
     NodeError,
     query::Query,
-    remote::websocket::{self, Protocol, Socket},
+    remote::{
+        spawn_upgraded,
+        websocket::{self, Protocol, Socket},
+    },
     response::{Body, bad_request},
 };
 
@@ -22,13 +25,8 @@ use crate::{
 const MAX_PORTS: usize = 100;
 
 /// Answers the handshake and forwards.
-pub fn upgrade(
-    request: Request<Incoming>,
-    offers: &[String],
-    query: &Query,
-    pod: Pod,
-) -> Result<Response<Body>, NodeError> {
-    let protocol = websocket::choose(offers)?;
+pub fn upgrade(request: Request<Incoming>, query: &Query, pod: Pod) -> Result<Response<Body>, NodeError> {
+    let (response, protocol) = websocket::handshake(request.headers())?;
     let ports: Vec<u16> = query
         .all("ports")
         .chain(query.all("port"))
@@ -43,12 +41,8 @@ pub fn upgrade(
             "the query must name the ports, at most 100: ports=80",
         ));
     }
-    let response = websocket::accept(request.headers(), (!offers.is_empty()).then_some(protocol.0))?;
-    tokio::spawn(async move {
-        match websocket::socket(request).await {
-            Ok(socket) => serve(socket, protocol, &ports, &pod).await,
-            Err(error) => tracing::debug!(%error, "the WebSocket was not opened"),
-        }
+    spawn_upgraded(request, move |io| async move {
+        serve(websocket::from_upgraded(io).await, protocol, &ports, &pod).await;
     });
     Ok(response)
 }
@@ -107,21 +101,16 @@ async fn forward(
     mut received: mpsc::Receiver<bytes::Bytes>,
     sender: mpsc::Sender<Message>,
 ) {
+    let send = |channel, bytes: &[u8]| sender.send(websocket::wrap(protocol, channel, bytes));
     for channel in [channel, channel + 1] {
-        if sender
-            .send(websocket::wrap(protocol, channel, &port.to_le_bytes()))
-            .await
-            .is_err()
-        {
+        if send(channel, &port.to_le_bytes()).await.is_err() {
             return;
         }
     }
     let connected = match pod.dial(port).await {
         Ok(connected) => connected,
         Err(text) => {
-            let _ = sender
-                .send(websocket::wrap(protocol, channel + 1, text.as_bytes()))
-                .await;
+            let _ = send(channel + 1, text.as_bytes()).await;
             return;
         }
     };
@@ -140,11 +129,7 @@ async fn forward(
     let down = async {
         let mut buffer = vec![0; CHUNK];
         while let Ok(length @ 1..) = from_pod.read(&mut buffer).await {
-            if sender
-                .send(websocket::wrap(protocol, channel, &buffer[..length]))
-                .await
-                .is_err()
-            {
+            if send(channel, &buffer[..length]).await.is_err() {
                 return;
             }
         }

@@ -8,20 +8,18 @@ mod tunnelled;
 
 use std::{collections::HashMap, sync::Arc};
 
-use http::{HeaderName, Request, Response, header};
+use http::{Request, Response};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::{
     Destination, Duplex, Node, NodeError,
     query::Query,
-    remote::{self, websocket},
-    response::{Body, bad_request},
+    remote::{self, Transport, spawn_upgraded, websocket},
+    response::Body,
     spdy::{Connection, Stream},
 };
 
-const VERSION: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 const PROTOCOL: &str = "portforward.k8s.io";
 /// Sub-protocol of a WebSocket that carries SPDY.
 const TUNNELLED: [&str; 2] = ["SPDY/3.1+portforward.k8s.io", "v2.portforward.k8s.io"];
@@ -70,42 +68,21 @@ pub fn upgrade(
         },
         node,
     };
-    let value = request
-        .headers()
-        .get(header::UPGRADE)
-        .and_then(|v| v.to_str().ok())
-        .unwrap_or_default();
-    if value.eq_ignore_ascii_case("SPDY/3.1") {
-        let response = remote::switching(&[
-            (header::UPGRADE, "SPDY/3.1"),
-            (header::CONNECTION, "Upgrade"),
-            (VERSION, PROTOCOL),
-        ])?;
-        tokio::spawn(async move {
-            match hyper::upgrade::on(request).await {
-                Ok(io) => serve(Connection::start(TokioIo::new(io)), pod).await,
-                Err(error) => tracing::debug!(%error, "the SPDY connection was not opened"),
-            }
-        });
+    if let Transport::Spdy = Transport::from_headers(request.headers())? {
+        let response = remote::switching("SPDY/3.1", &[(remote::spdy::VERSION, PROTOCOL)])?;
+        spawn_upgraded(request, |io| serve(Connection::start(io), pod));
         return Ok(response);
-    }
-    if !value.eq_ignore_ascii_case("websocket") {
-        return Err(bad_request(
-            "you must upgrade the connection: WebSocket or SPDY/3.1",
-        ));
     }
     let offers = websocket::offered(request.headers());
     if let Some(protocol) = offers.iter().find(|o| TUNNELLED.contains(&o.as_str())) {
         let response = websocket::accept(request.headers(), Some(protocol))?;
-        tokio::spawn(async move {
-            match websocket::socket(request).await {
-                Ok(socket) => serve(Connection::start(tunnelled::bytes(socket)), pod).await,
-                Err(error) => tracing::debug!(%error, "the WebSocket was not opened"),
-            }
+        spawn_upgraded(request, |io| async move {
+            let socket = websocket::from_upgraded(io).await;
+            serve(Connection::start(tunnelled::bytes(socket)), pod).await;
         });
         return Ok(response);
     }
-    channels::upgrade(request, &offers, query, pod)
+    channels::upgrade(request, query, pod)
 }
 
 /// Pairs the streams of each request (error and data) and forwards.
@@ -124,8 +101,7 @@ async fn serve(mut connection: Connection, pod: Pod) {
             }
             Some("data") => {
                 let Some(error) = errors.remove(&id) else { continue };
-                let pod = pod.clone();
-                tokio::spawn(async move { forward(stream, error, pod).await });
+                tokio::spawn(forward(stream, error, pod.clone()));
             }
             _ => {}
         }

@@ -2,7 +2,7 @@
 //!
 //! Both transports become a queue of [`Input`] and an [`Output`]; [`run`] connects them with the process.
 
-mod spdy;
+pub mod spdy;
 pub mod websocket;
 
 use std::{
@@ -14,13 +14,14 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, StatusCode, header};
-use hyper::body::Incoming;
+use hyper::{body::Incoming, upgrade::Upgraded};
 use hyper_util::rt::TokioIo;
 use serde_json::json;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     sync::mpsc,
 };
+use tracing::Instrument as _;
 
 use crate::{
     ExecRequest, NodeError, Session, SessionControl,
@@ -104,23 +105,46 @@ pub enum Protocol {
     Spdy(&'static str),
 }
 
+/// The protocol that a request asks to upgrade to.
+pub enum Transport {
+    WebSocket,
+    Spdy,
+}
+
+impl Transport {
+    pub fn from_headers(headers: &HeaderMap) -> Result<Self, NodeError> {
+        match headers.get(header::UPGRADE).map(|value| value.as_bytes()) {
+            Some(name) if name.eq_ignore_ascii_case(b"websocket") => Ok(Self::WebSocket),
+            Some(name) if name.eq_ignore_ascii_case(b"SPDY/3.1") => Ok(Self::Spdy),
+            _ => Err(bad_request(
+                "you must upgrade the connection: WebSocket or SPDY/3.1",
+            )),
+        }
+    }
+}
+
 /// Returns the handshake response and the negotiated protocol.
 pub fn handshake(headers: &HeaderMap) -> Result<(Response<Body>, Protocol), NodeError> {
-    let is = |name: &str| {
-        let value = headers.get(header::UPGRADE).and_then(|v| v.to_str().ok());
-        value.is_some_and(|v| v.eq_ignore_ascii_case(name))
-    };
-    if is("websocket") {
-        let (response, protocol) = websocket::handshake(headers)?;
-        Ok((response, Protocol::WebSocket(protocol)))
-    } else if is("SPDY/3.1") {
-        let (response, protocol) = spdy::handshake(headers)?;
-        Ok((response, Protocol::Spdy(protocol)))
-    } else {
-        Err(bad_request(
-            "you must upgrade the connection: WebSocket or SPDY/3.1",
-        ))
+    match Transport::from_headers(headers)? {
+        Transport::WebSocket => {
+            websocket::handshake(headers).map(|(response, name)| (response, Protocol::WebSocket(name)))
+        }
+        Transport::Spdy => spdy::handshake(headers).map(|(response, name)| (response, Protocol::Spdy(name))),
     }
+}
+
+/// Serves the connection of a request in a task, once it is upgraded.
+pub fn spawn_upgraded<F: Future<Output = ()> + Send>(
+    request: Request<Incoming>,
+    serve: impl FnOnce(TokioIo<Upgraded>) -> F + Send + 'static,
+) {
+    let task = async move {
+        match hyper::upgrade::on(request).await {
+            Ok(io) => serve(TokioIo::new(io)).await,
+            Err(error) => tracing::debug!(%error, "the connection was not upgraded"),
+        }
+    };
+    tokio::spawn(task.in_current_span());
 }
 
 /// Runs the session on the connection once it is upgraded.
@@ -141,11 +165,15 @@ pub async fn serve(request: Request<Incoming>, protocol: Protocol, wanted: ExecR
     }
 }
 
-/// A 101 with these headers.
-pub fn switching(headers: &[(header::HeaderName, &str)]) -> Result<Response<Body>, NodeError> {
+/// Builds the 101 response of an upgrade to `protocol`, with further headers.
+pub fn switching(
+    protocol: &str,
+    headers: &[(header::HeaderName, &str)],
+) -> Result<Response<Body>, NodeError> {
     let mut response = Response::new(empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    for (name, value) in headers {
+    let upgrade = [(header::UPGRADE, protocol), (header::CONNECTION, "Upgrade")];
+    for (name, value) in upgrade.iter().chain(headers) {
         let value = value
             .parse()
             .map_err(|_| bad_request("a header of the handshake is not valid"))?;

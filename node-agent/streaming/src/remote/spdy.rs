@@ -4,7 +4,7 @@
 use std::{collections::HashMap, io, time::Duration};
 
 use async_trait::async_trait;
-use http::{HeaderMap, HeaderName, Response, header};
+use http::{HeaderMap, HeaderName, Response};
 use tokio::sync::mpsc;
 
 use super::{Channel, Input, Outcome, Output, run, size, switching};
@@ -14,7 +14,7 @@ use crate::{
     spdy::{self, Stream, Writer},
 };
 
-const VERSION: HeaderName = HeaderName::from_static("x-stream-protocol-version");
+pub const VERSION: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 /// The supported sub-protocols, in order of preference.
 const PROTOCOLS: &[&str] = &[
     "v5.channel.k8s.io",
@@ -36,12 +36,7 @@ pub fn handshake(headers: &HeaderMap) -> Result<(Response<Body>, &'static str), 
     };
     let protocol =
         protocol.ok_or_else(|| bad_request(format!("none of the stream protocols {offers:?} is known")))?;
-    let response = switching(&[
-        (header::UPGRADE, "SPDY/3.1"),
-        (header::CONNECTION, "Upgrade"),
-        (VERSION, protocol),
-    ])?;
-    Ok((response, protocol))
+    Ok((switching("SPDY/3.1", &[(VERSION, protocol)])?, protocol))
 }
 
 /// Runs a session.
@@ -60,21 +55,22 @@ pub async fn serve(io: impl crate::Duplex, protocol: &'static str, wanted: ExecR
         return;
     };
     let (sender, inputs) = mpsc::channel(16);
-    let mut readers = Vec::new();
+    // The readers are aborted when the session ends.
+    let mut readers = tokio::task::JoinSet::new();
     if let Some(mut stdin) = streams.remove("stdin") {
         let sender = sender.clone();
-        readers.push(tokio::spawn(async move {
+        readers.spawn(async move {
             while let Some(bytes) = stdin.receive().await {
                 if sender.send(Input::Stdin(bytes)).await.is_err() {
                     return;
                 }
             }
             let _ = sender.send(Input::StdinEnd).await;
-        }));
+        });
     }
     if let Some(mut resize) = streams.remove("resize") {
         let sender = sender.clone();
-        readers.push(tokio::spawn(async move {
+        readers.spawn(async move {
             while let Some(bytes) = resize.receive().await {
                 if let Some(input) = size(&bytes)
                     && sender.send(input).await.is_err()
@@ -82,13 +78,13 @@ pub async fn serve(io: impl crate::Duplex, protocol: &'static str, wanted: ExecR
                     return;
                 }
             }
-        }));
+        });
     }
     // The queue of inputs ends with the connection, not with stdin: a client without stdin is still there.
-    readers.push(tokio::spawn(async move {
+    readers.spawn(async move {
         connection.ended().await;
         drop(sender);
-    }));
+    });
     let has_status = !matches!(
         protocol,
         "channel.k8s.io" | "v2.channel.k8s.io" | "v3.channel.k8s.io"
@@ -101,9 +97,6 @@ pub async fn serve(io: impl crate::Duplex, protocol: &'static str, wanted: ExecR
         has_status,
     };
     run(session, inputs, output).await;
-    for reader in readers {
-        reader.abort();
-    }
 }
 
 /// Waits for the expected streams.

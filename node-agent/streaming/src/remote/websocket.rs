@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt, stream::SplitSink};
-use http::{HeaderMap, Request, Response, header};
-use hyper::{body::Incoming, upgrade::Upgraded};
+use http::{HeaderMap, Response, header};
+use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use tokio::sync::{mpsc, oneshot};
 use tokio_tungstenite::{
@@ -100,17 +100,10 @@ pub fn accept(headers: &HeaderMap, protocol: Option<&str>) -> Result<Response<Bo
     let key = headers
         .get(header::SEC_WEBSOCKET_KEY)
         .ok_or_else(|| bad_request("Sec-WebSocket-Key is missing"))?;
-    let mut answer = vec![(header::UPGRADE, "websocket"), (header::CONNECTION, "Upgrade")];
     let accept = derive_accept_key(key.as_bytes());
-    answer.push((header::SEC_WEBSOCKET_ACCEPT, &accept));
+    let mut answer = vec![(header::SEC_WEBSOCKET_ACCEPT, accept.as_str())];
     answer.extend(protocol.map(|p| (header::SEC_WEBSOCKET_PROTOCOL, p)));
-    switching(&answer)
-}
-
-/// The upgraded connection as a WebSocket.
-pub async fn socket(request: Request<Incoming>) -> Result<Socket, hyper::Error> {
-    let io = TokioIo::new(hyper::upgrade::on(request).await?);
-    Ok(from_upgraded(io).await)
+    switching("websocket", &answer)
 }
 
 /// Starts a WebSocket on an upgraded connection.
@@ -195,10 +188,7 @@ pub fn wrap(protocol: Protocol, channel: u8, bytes: &[u8]) -> Message {
     if protocol.is_base64() {
         return Message::text(format!("{channel}{}", BASE64_STANDARD.encode(bytes)));
     }
-    let mut message = Vec::with_capacity(bytes.len() + 1);
-    message.push(channel);
-    message.extend_from_slice(bytes);
-    Message::binary(message)
+    Message::binary([&[channel], bytes].concat())
 }
 
 struct Sender {

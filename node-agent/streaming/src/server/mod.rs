@@ -8,6 +8,7 @@ use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use skiff_protocol::names::peer::TRANSFER_PROTOCOL;
 use skiff_protocol::sleep::ACTIVITY_PATH;
+use tracing::Instrument as _;
 
 use crate::{
     Duplex, Node, NodeError, logs,
@@ -36,10 +37,11 @@ pub async fn serve(io: TokioIo<impl Duplex>, node: Arc<dyn Node>) {
         .with_upgrades()
         .await
     {
-        tracing::debug!(%error, "a stream of the tunnel ended badly");
+        tracing::debug!(%error, "a stream of the tunnel failed");
     }
 }
 
+#[tracing::instrument(name = "node_request", skip_all, fields(path = request.uri().path()))]
 async fn answer(request: Request<Incoming>, node: Arc<dyn Node>) -> Result<Response<Body>, NodeError> {
     let path = request.uri().path().to_owned();
     let query = Query::parse(request.uri().query().unwrap_or_default());
@@ -71,7 +73,7 @@ async fn answer(request: Request<Incoming>, node: Arc<dyn Node>) -> Result<Respo
             };
             match session {
                 Ok(session) => {
-                    tokio::spawn(remote::serve(request, protocol, wanted, session));
+                    tokio::spawn(remote::serve(request, protocol, wanted, session).in_current_span());
                     Ok(response)
                 }
                 Err(error) => Ok(plain(&error)),
@@ -86,7 +88,7 @@ async fn answer(request: Request<Incoming>, node: Arc<dyn Node>) -> Result<Respo
             let from = from.to_owned();
             switch(request, PACKETS, |stream| async move {
                 let ended = node.packets(&from, stream).await;
-                tracing::debug!(from, ?ended, "a stream of packets ended");
+                tracing::debug!(?ended, "a stream of packets ended");
             })
         }
         ["transfers"] | ["transfers", _] if is_read => {
@@ -120,13 +122,8 @@ fn switch<F: Future<Output = ()> + Send>(
     if upgrade.is_none_or(|value| value != protocol) {
         return Err(bad_request(format!("this path needs an upgrade to {protocol}")));
     }
-    let response = remote::switching(&[(header::UPGRADE, protocol), (header::CONNECTION, "Upgrade")])?;
-    tokio::spawn(async move {
-        match hyper::upgrade::on(request).await {
-            Ok(io) => serve(Box::new(TokioIo::new(io))).await,
-            Err(error) => tracing::debug!(%error, protocol, "an upgrade failed"),
-        }
-    });
+    let response = remote::switching(protocol, &[])?;
+    remote::spawn_upgraded(request, |io| serve(Box::new(io)));
     Ok(response)
 }
 

@@ -68,31 +68,18 @@ pub async fn read(io: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Frame>
         ));
     }
     let payload = payload(io, length).await?;
-    let number = |at: usize| -> io::Result<u32> {
-        let bytes = payload.get(at..at + 4).ok_or(io::ErrorKind::InvalidData)?;
-        Ok(u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]) & 0x7fff_ffff)
-    };
-    let rest = |from: usize| {
-        if payload.len() < from {
-            Bytes::new()
-        } else {
-            payload.slice(from..)
-        }
-    };
+    let first_word = payload.first_chunk().copied().ok_or(io::ErrorKind::InvalidData);
+    let id = first_word.map(|word| u32::from_be_bytes(word) & 0x7fff_ffff);
+    let rest = |from: usize| payload.slice(from.min(payload.len())..);
     Ok(Some(match first as u16 {
         SYN_STREAM => Frame::SynStream {
-            id: number(0)?,
+            id: id?,
             fin,
             block: rest(10),
         },
         HEADERS => Frame::Headers { block: rest(4) },
-        RST_STREAM => Frame::Reset { id: number(0)? },
-        PING => {
-            let bytes = payload.get(..4).and_then(|b| b.try_into().ok());
-            Frame::Ping {
-                payload: bytes.ok_or(io::ErrorKind::InvalidData)?,
-            }
-        }
+        RST_STREAM => Frame::Reset { id: id? },
+        PING => Frame::Ping { payload: first_word? },
         GOAWAY => Frame::GoAway,
         _ => Frame::Other,
     }))

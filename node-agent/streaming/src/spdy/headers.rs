@@ -3,6 +3,7 @@
 
 use std::{collections::HashMap, io, sync::LazyLock};
 
+use bytes::Buf as _;
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress};
 
 /// The words of the dictionary, each preceded by its length there.
@@ -86,23 +87,13 @@ impl Decompressor {
 
 fn parse(plain: &[u8]) -> io::Result<HashMap<String, String>> {
     let mut rest = plain;
-    let number = |rest: &mut &[u8]| -> io::Result<usize> {
-        let (bytes, tail) = rest
-            .split_first_chunk::<4>()
-            .ok_or_else(|| invalid("cut short"))?;
-        *rest = tail;
-        Ok(u32::from_be_bytes(*bytes) as usize)
-    };
+    let number = |rest: &mut &[u8]| rest.try_get_u32().map_err(|_| invalid("truncated"));
     let count = number(&mut rest)?;
     let mut headers = HashMap::new();
     for _ in 0..count {
         let text = |rest: &mut &[u8]| -> io::Result<String> {
-            let length = number(rest)?;
-            if length > rest.len() {
-                return Err(invalid("cut short"));
-            }
-            let (bytes, tail) = rest.split_at(length);
-            *rest = tail;
+            let length = number(rest)? as usize;
+            let bytes = rest.split_off(..length).ok_or_else(|| invalid("truncated"))?;
             String::from_utf8(bytes.to_vec()).map_err(|_| invalid("not text"))
         };
         let name = text(&mut rest)?.to_lowercase();
@@ -112,18 +103,16 @@ fn parse(plain: &[u8]) -> io::Result<HashMap<String, String>> {
 }
 
 /// Compresses the server's header blocks.
-pub struct Compressor {
-    stream: Compress,
-    has_dictionary: bool,
-}
+pub struct Compressor(Compress);
 
 impl Compressor {
     /// Creates the state for a new connection.
     pub fn new() -> Self {
-        Self {
-            stream: Compress::new(Compression::fast(), true),
-            has_dictionary: false,
-        }
+        let mut stream = Compress::new(Compression::fast(), true);
+        stream
+            .set_dictionary(&DICTIONARY)
+            .expect("a new stream accepts a dictionary");
+        Self(stream)
     }
 
     /// A block of these headers, to be sent in this order.
@@ -131,12 +120,6 @@ impl Compressor {
     /// # Errors
     /// When the zlib stream fails, which it does not.
     pub fn compress(&mut self, headers: &[(&str, &str)]) -> io::Result<Vec<u8>> {
-        if !self.has_dictionary {
-            self.stream
-                .set_dictionary(&DICTIONARY)
-                .map_err(io::Error::other)?;
-            self.has_dictionary = true;
-        }
         let mut plain = Vec::new();
         plain.extend_from_slice(&(headers.len() as u32).to_be_bytes());
         for text in headers.iter().flat_map(|(name, value)| [name, value]) {
@@ -145,7 +128,7 @@ impl Compressor {
         }
         // Room for incompressible input and the sync marker: one call takes it all.
         let mut block = Vec::with_capacity(plain.len() + plain.len() / 8 + 64);
-        self.stream
+        self.0
             .compress_vec(&plain, &mut block, FlushCompress::Sync)
             .map_err(io::Error::other)?;
         Ok(block)

@@ -9,10 +9,14 @@ use std::{collections::HashMap, io, sync::Arc};
 
 use bytes::Bytes;
 use tokio::{
-    io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf},
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt},
     sync::{Mutex, mpsc},
 };
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::{
+    sync::{CancellationToken, DropGuard},
+    task::AbortOnDropHandle,
+};
+use tracing::Instrument as _;
 
 use frame::{Frame, MAX_DATA};
 use headers::{Compressor, Decompressor};
@@ -23,8 +27,7 @@ const QUEUE: usize = 32;
 /// A connection, server side. Dropping it ends it.
 pub struct Connection {
     accepted: mpsc::Receiver<Stream>,
-    ended: CancellationToken,
-    reader: tokio::task::JoinHandle<()>,
+    _reader: AbortOnDropHandle<()>,
 }
 
 impl Connection {
@@ -36,17 +39,14 @@ impl Connection {
             compressor: Compressor::new(),
         }));
         let (sender, accepted) = mpsc::channel(QUEUE);
-        let ended = CancellationToken::new();
-        let guard = ended.clone().drop_guard();
-        let reader = tokio::spawn(async move {
-            if let Err(error) = read_frames(reader, shared, sender, &guard).await {
-                tracing::debug!(%error, "a SPDY connection ended badly");
+        let read = async move {
+            if let Err(error) = read_frames(reader, shared, sender).await {
+                tracing::debug!(%error, "a SPDY connection failed");
             }
-        });
+        };
         Self {
             accepted,
-            ended,
-            reader,
+            _reader: AbortOnDropHandle::new(tokio::spawn(read.in_current_span())),
         }
     }
 
@@ -57,19 +57,8 @@ impl Connection {
 
     /// Resolves at the end of the connection.
     pub async fn ended(&mut self) {
-        loop {
-            tokio::select! {
-                () = self.ended.cancelled() => return,
-                // Unexpected streams are dropped so that they do not block the connection.
-                stream = self.accepted.recv() => if stream.is_none() { return },
-            }
-        }
-    }
-}
-
-impl Drop for Connection {
-    fn drop(&mut self) {
-        self.reader.abort();
+        // Unexpected streams are dropped so that they do not block the connection.
+        while self.accept().await.is_some() {}
     }
 }
 
@@ -165,16 +154,12 @@ impl Outbound {
     }
 }
 
-async fn read_frames<R>(
-    mut io: ReadHalf<R>,
+async fn read_frames(
+    mut io: impl AsyncRead + Unpin,
     shared: Shared,
     accepted: mpsc::Sender<Stream>,
-    connection: &DropGuard,
-) -> io::Result<()>
-where
-    ReadHalf<R>: AsyncRead + Unpin,
-    WriteHalf<R>: Unpin,
-{
+) -> io::Result<()> {
+    let connection = CancellationToken::new().drop_guard();
     let mut decompressor = Decompressor::new();
     let mut open: HashMap<u32, mpsc::Sender<Bytes>> = HashMap::new();
     // Also of streams whose client has closed its side.

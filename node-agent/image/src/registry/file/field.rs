@@ -139,11 +139,7 @@ impl<'n> Field<'n> {
     }
 
     pub fn invalid(&self, reason: impl Display) -> RegistriesError {
-        RegistriesError::Invalid {
-            line: self.line,
-            key: self.key(),
-            reason: format!("{reason:#}"),
-        }
+        invalid_at(self.line, format!("{}: {reason:#}", self.key()))
     }
 
     pub fn wrong_type(&self, expected: &'static str) -> RegistriesError {
@@ -156,12 +152,8 @@ impl<'n> Field<'n> {
                 None => "text".to_owned(),
             },
         };
-        RegistriesError::WrongType {
-            line: self.line,
-            key: self.key(),
-            expected,
-            found,
-        }
+        let key = self.key();
+        invalid_at(self.line, format!("{key} must be {expected}, but it is {found}"))
     }
 
     fn unknown_key(&self, entries: &[(Node, Node)], index: usize, names: &[&str]) -> RegistriesError {
@@ -189,12 +181,10 @@ impl<'n> Field<'n> {
             // A registry's entry is often indented too little or too much.
             (show_host(text), valid)
         };
-        RegistriesError::UnknownKey {
-            line: key.line,
-            key: self.key(),
-            name,
-            advice,
-        }
+        invalid_at(
+            key.line,
+            format!("unknown key {name} in {}; {advice}", self.key()),
+        )
     }
 }
 
@@ -204,11 +194,12 @@ pub(super) fn syntax_error(error: SyntaxError) -> RegistriesError {
         1 => Some(show_host(key)),
         _ => known_keys().find(|known| known == key).map(str::to_owned),
     };
-    RegistriesError::Syntax {
-        line: error.line,
-        key: join(&Vec::from_iter(error.keys.iter().enumerate().map_while(show))),
-        problem: error.problem,
-    }
+    let key = join(&Vec::from_iter(error.keys.iter().enumerate().map_while(show)));
+    invalid_at(error.line, format!("invalid YAML in {key}: {}", error.problem))
+}
+
+fn invalid_at(line: usize, problem: String) -> RegistriesError {
+    RegistriesError::Invalid { line, problem }
 }
 
 fn join(path: &[String]) -> String {

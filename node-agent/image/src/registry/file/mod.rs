@@ -34,49 +34,13 @@ pub enum RegistriesError {
     /// The file cannot be read, or is not text.
     #[error(transparent)]
     Read(#[from] text_file::Error),
-    /// The text is not YAML.
-    #[error("line {line}: invalid YAML in {key}: {problem}")]
-    Syntax {
+    /// The text is not YAML, or a key or a value cannot be used.
+    #[error("line {line}: {problem}")]
+    Invalid {
         /// The line of the fault, from 1.
         line: usize,
-        /// The key in whose value the fault is.
-        key: String,
-        /// The fault, and its remedy if there is one.
+        /// The key and its fault, with the remedy if there is one.
         problem: String,
-    },
-    /// A mapping has a key that the format lacks.
-    #[error("line {line}: unknown key {name} in {key}; {advice}")]
-    UnknownKey {
-        /// The line of the unknown key.
-        line: usize,
-        /// The key of the mapping.
-        key: String,
-        /// The unknown key in quotes, or a note that it is withheld.
-        name: String,
-        /// The valid keys, or the likely slip.
-        advice: String,
-    },
-    /// A value is of another kind than its key needs.
-    #[error("line {line}: {key} must be {expected}, but it is {found}")]
-    WrongType {
-        /// The line of the value.
-        line: usize,
-        /// The key of the value.
-        key: String,
-        /// The kind that the key needs.
-        expected: &'static str,
-        /// The kind that the value has.
-        found: String,
-    },
-    /// A key or a value has the right type, but cannot be used.
-    #[error("line {line}: {key}: {reason}")]
-    Invalid {
-        /// The line of the key or value.
-        line: usize,
-        /// The key.
-        key: String,
-        /// The fault.
-        reason: String,
     },
     /// A certificate or a private key cannot be opened.
     #[error("line {line}: {key}: read {path:?}")]
