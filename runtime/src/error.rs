@@ -67,7 +67,7 @@ impl Stage {
     }
 
     /// Returns the stage of a marked error, unless context has been added to it since.
-    pub(crate) fn of(error: &io::Error) -> Option<Self> {
+    pub(crate) fn from_error(error: &io::Error) -> Option<Self> {
         Some(error.get_ref()?.downcast_ref::<StageError>()?.stage)
     }
 }
@@ -118,7 +118,7 @@ impl From<io::Error> for Failure {
         Failure {
             text: e.to_string(),
             errno,
-            stage: Stage::of(&e),
+            stage: Stage::from_error(&e),
         }
     }
 }
@@ -174,9 +174,9 @@ mod tests {
         assert_eq!(errno(&marked), Some(libc::EACCES));
         let json = serde_json::to_string(&Failure::from(marked)).unwrap();
         let back: io::Error = serde_json::from_str::<Failure>(&json).unwrap().into();
-        assert_eq!(Stage::of(&back), Some(Stage::Mount));
+        assert_eq!(Stage::from_error(&back), Some(Stage::Mount));
         assert_eq!(back.kind(), io::ErrorKind::PermissionDenied);
         assert_eq!(back.to_string(), "Permission denied (os error 13)");
-        assert_eq!(Stage::of(&io::Error::other("error mounting")), None);
+        assert_eq!(Stage::from_error(&io::Error::other("error mounting")), None);
     }
 }

@@ -74,7 +74,7 @@ impl ImageStore {
             reader: reader.clone(),
             ..Names::new(&parsed, digests)
         };
-        let _turn = self.pull_turn(&parsed[0].whole()).await;
+        let _locks = self.lock_pull(&parsed[0].whole()).await;
         match self.reuse(names(&[digest.to_owned()])).await? {
             Some(image) if image.is_verified => Ok(image),
             // Holders that are out of reach must not stop an image that the store has.
@@ -139,7 +139,9 @@ impl ImageStore {
 
     async fn save_blob(&self, mut chunks: Chunks, blob: &Blob) -> io::Result<()> {
         let mut writer = self.on_disk(Self::create_blob).await?;
-        while let Some(chunk) = chunks.try_next().await?.filter(|_| writer.length() <= blob.size) {
+        while let Some(chunk) = chunks.try_next().await?
+            && writer.length() <= blob.size
+        {
             writer = self
                 .on_disk(move |_| writer.append(&chunk).map(|()| writer))
                 .await?;

@@ -124,8 +124,8 @@ impl ImageStore {
         names: &Names,
         progress: &Progress,
     ) -> Result<Image, Error> {
-        let _hold = self.hold(self.layer_dirs(&config.diff_ids));
-        let provenance = Provenance::of_pull(names);
+        let _lease = self.lease(self.layer_dirs(&config.diff_ids));
+        let provenance = Provenance::for_pull(names);
         // The loop repeats if `skiff image remove` has taken a layer that was in the store.
         loop {
             let diff_ids = config.diff_ids.clone();
@@ -178,7 +178,7 @@ impl ImageStore {
     ) -> Result<(), Error> {
         // A layer can be packed into a blob of any size, so the blob is part of the source.
         let origin = format!("{} {}", source.name(), blob.digest);
-        let _turn = self.layer_turn(diff_id, &origin, deadline).await;
+        let _locks = self.lock_layer(diff_id, &origin, deadline).await;
         let receipt = (diff_id.to_owned(), provenance.clone());
         let wanted = receipt.clone();
         if self
@@ -219,7 +219,9 @@ impl ImageStore {
         let started = std::thread::Builder::new().name("unpack".into()).spawn(move || {
             let _entered = span.enter();
             let result = store.unpack_pulled(&diff_id, &mut reader, save_as.as_ref(), &runtime, &abandoned);
-            if let Some(entry) = reader.1.take().filter(|_| result.is_ok()) {
+            if result.is_ok()
+                && let Some(entry) = reader.1.take()
+            {
                 entry.commit();
             }
             drop((store, reader));

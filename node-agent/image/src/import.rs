@@ -9,7 +9,7 @@ use crate::{
     Archive, Error, Image, ImageStore, Origin, Progress, Upload,
     archive::LocalImage,
     index::{Index, Names, Record},
-    locks::Hold,
+    locks::LayerLease,
     platform::Host,
     provenance::Provenance,
 };
@@ -17,7 +17,7 @@ use crate::{
 /// Images whose layers are verified and unpacked, and which have no names in the store yet.
 pub struct Import {
     store: ImageStore,
-    images: Vec<(LocalImage, Hold)>,
+    images: Vec<(LocalImage, LayerLease)>,
 }
 
 impl ImageStore {
@@ -63,7 +63,7 @@ impl ImageStore {
     pub fn unpack(&self, archive: &Archive, progress: &Progress) -> Result<Import, Error> {
         let mut delivered = BTreeSet::new();
         let unpack = |image: LocalImage| {
-            let hold = self.hold(self.layer_dirs(&image.config.diff_ids));
+            let lease = self.lease(self.layer_dirs(&image.config.diff_ids));
             let mut missing =
                 self.missing_layers(&image.config.diff_ids, &image.layers, &Provenance::ARCHIVE)?;
             // The images of one archive may share layers.
@@ -76,7 +76,7 @@ impl ImageStore {
             for (diff_id, path) in missing {
                 self.unpack_layer(diff_id, progress.counting(archive.files.open(path)?), None)?;
             }
-            Ok((image, hold))
+            Ok((image, lease))
         };
         let images = archive
             .images(&Host::current())
@@ -94,8 +94,8 @@ impl Import {
     pub fn commit(self, pushed: &[Upload]) -> Result<Vec<Image>, Error> {
         let mut images = Vec::<Image>::new();
         let mut given = BTreeSet::new();
-        for (mut found, _hold) in self.images {
-            let upload = pushed.iter().find(|upload| upload.is_of(&found));
+        for (mut found, _lease) in self.images {
+            let upload = pushed.iter().find(|upload| upload.matches_image(&found));
             if let Some(digest) = upload.map(Upload::digest) {
                 found.digests.retain(|known| known != digest);
                 found.digests.insert(0, digest.into());

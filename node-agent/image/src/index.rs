@@ -179,9 +179,8 @@ impl Index {
         let by_id = || {
             let prefix = format!("sha256:{}", reference.trim_start_matches("sha256:"));
             let mut matching = self.images.iter().filter(|(id, _)| id.starts_with(&prefix));
-            matching
-                .next()
-                .filter(|_| prefix.len() >= "sha256:".len() + 12 && matching.next().is_none())
+            let first = matching.next()?;
+            (prefix.len() >= "sha256:".len() + 12 && matching.next().is_none()).then_some(first)
         };
         Ok(self.find(&crate::name(reference)?).or_else(by_id))
     }

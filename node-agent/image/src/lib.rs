@@ -9,10 +9,10 @@
 //! `receipts/` shows who has delivered a layer (`provenance.rs`), and `lent-logins.json` which of the user's
 //! logins pods may use (`credentials/loans.rs`).
 //!
-//! A *hold* protects layers from removal (`locks.rs`). A *pin* protects the blobs of a cluster image
-//! (`blobs/pins.rs`). A *turn* is the set of locks under which a pull does work that other pulls need too
-//! (`turns.rs`). A *reader* is a pull secret with which pods may run a private image (`readers.rs`). A
-//! *survey* is the cluster's answer about the images that may be deleted (`survey.rs`).
+//! A *lease* protects layers from removal (`locks.rs`), and a *pin* the blobs of a cluster image
+//! (`blobs/pins.rs`). `pull_locks.rs` lets concurrent pulls do their common work once. A *reader* is a pull
+//! secret with which pods may run a private image (`readers.rs`). A *survey* is the cluster's answer about
+//! the images that may be deleted (`survey.rs`).
 
 mod archive;
 mod blobs;
@@ -30,6 +30,7 @@ mod peers;
 mod platform;
 mod progress;
 mod provenance;
+mod pull_locks;
 mod readers;
 mod reference;
 mod registry;
@@ -42,7 +43,6 @@ pub mod tar_reader;
 mod testing;
 #[cfg(test)]
 mod tests;
-mod turns;
 mod user_cache;
 mod user_files;
 
@@ -66,7 +66,7 @@ pub use import::Import;
 pub use index::Origin;
 use index::{Index, Names, Record};
 use layer::Options;
-use locks::{Hold, Locks};
+use locks::{LayerLease, Locks};
 pub use peers::Peers;
 pub use progress::Progress;
 pub use readers::{Claim, Reader, SecretId};
@@ -127,7 +127,7 @@ pub struct Image {
     /// Whether the image's config and readers were recorded by a release after 0.5.0.
     pub is_verified: bool,
     is_imported: bool,
-    hold: Option<Arc<Hold>>,
+    lease: Option<Arc<LayerLease>>,
 }
 
 impl Image {
@@ -278,7 +278,7 @@ struct Inner {
 impl ImageStore {
     /// Opens or creates the store. Half-written files of a crash are removed.
     pub fn open(config: Config) -> Result<Self, Error> {
-        Self::open_with(config, turns::NEIGHBOUR_TIMEOUT)
+        Self::open_with(config, pull_locks::NEIGHBOUR_TIMEOUT)
     }
 
     fn open_with(config: Config, neighbour_timeout: Duration) -> Result<Self, Error> {
@@ -306,7 +306,7 @@ impl ImageStore {
             _tmp_lock: tmp_lock,
             tmp,
             busy: Mutex::default(),
-            pulls: Limiter::new(turns::PULLS),
+            pulls: Limiter::new(pull_locks::PULLS),
             neighbour_timeout,
             decoders: decoders::Decoders::new(),
             growing: Mutex::default(),
@@ -352,7 +352,7 @@ impl ImageStore {
         let index = Index::read(&self.inner.config.dir)?;
         let found = index
             .lookup(reference)?
-            .map(|(id, record)| self.held_image(id, record));
+            .map(|(id, record)| self.leased_image(id, record));
         // Removal checks for holders before it moves layers, so those that exist at this point stay. An image
         // with a layer that cannot be inspected counts as absent, and is pulled again.
         Ok(found.filter(|image| image.layers.iter().all(|layer| layer.is_dir())))
@@ -368,7 +368,7 @@ impl ImageStore {
             .collect();
         Ok(found
             .into_iter()
-            .map(|(id, record)| self.held_image(id, record))
+            .map(|(id, record)| self.leased_image(id, record))
             .collect())
     }
 
@@ -439,18 +439,18 @@ impl ImageStore {
             is_imported: record.used.is_none(),
             is_restricted: !record.readers.is_empty(),
             is_verified: record.verified,
-            hold: None,
+            lease: None,
         }
     }
 
-    fn held_image(&self, id: &str, record: &Record) -> Image {
+    fn leased_image(&self, id: &str, record: &Record) -> Image {
         let mut image = self.image(id, record);
-        image.hold = Some(self.hold(self.layer_dirs(&record.layers)).into());
+        image.lease = Some(self.lease(self.layer_dirs(&record.layers)).into());
         image
     }
 
-    fn hold(&self, layers: Vec<PathBuf>) -> Hold {
-        self.inner.locks.hold(layers)
+    fn lease(&self, layers: Vec<PathBuf>) -> LayerLease {
+        self.inner.locks.lease(layers)
     }
 
     fn layer_dir(&self, diff_id: &str) -> PathBuf {
@@ -554,7 +554,9 @@ impl ImageStore {
                 names.tags.retain(|tag| !is_local_import(tag));
             }
             let known = index.images.entry(id.to_owned()).or_insert(record);
-            known.used = known.used.filter(|_| !is_imported);
+            if is_imported {
+                known.used = None;
+            }
             // A record of 0.1.0 lacks the layer of inherited directories.
             known.layers = layers;
             if is_verified {
@@ -565,7 +567,7 @@ impl ImageStore {
                 known.verified = true;
             }
             index.add_names(id, &names);
-            Ok(Some(self.held_image(id, &index.images[id])))
+            Ok(Some(self.leased_image(id, &index.images[id])))
         })
     }
 }

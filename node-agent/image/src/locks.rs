@@ -33,8 +33,8 @@ pub enum Purpose {
 pub struct Locks {
     path: PathBuf,
     file: File,
-    /// The number of this process's holds on each layer.
-    pub holds: Mutex<HashMap<PathBuf, usize>>,
+    /// The number of this process's leases on each layer.
+    pub leases: Mutex<HashMap<PathBuf, usize>>,
 }
 
 fn open(path: &Path) -> io::Result<File> {
@@ -65,21 +65,21 @@ impl Locks {
         Ok(Arc::new(Self {
             file: open(&path)?,
             path,
-            holds: Mutex::default(),
+            leases: Mutex::default(),
         }))
     }
 
     /// Protects layers from removal, including those not yet unpacked. Waits only for the renames of a
     /// removal under way.
-    pub fn hold(self: &Arc<Self>, layers: Vec<PathBuf>) -> Hold {
-        let mut holds = self.holds.lock();
+    pub fn lease(self: &Arc<Self>, layers: Vec<PathBuf>) -> LayerLease {
+        let mut leases = self.leases.lock();
         for layer in &layers {
-            *holds.entry(layer.clone()).or_default() += 1;
+            *leases.entry(layer.clone()).or_default() += 1;
             // On a filesystem without locks, the count still protects the layer from this process.
             let shared = byte(layer, Purpose::Use, F_RDLCK);
             while fcntl(&self.file, FcntlArg::F_OFD_SETLKW(&shared)) == Err(Errno::EINTR) {}
         }
-        Hold {
+        LayerLease {
             locks: self.clone(),
             layers,
         }
@@ -103,27 +103,27 @@ impl Locks {
 
 /// Protects layers from removal while it lives.
 #[derive(Debug)]
-pub struct Hold {
+pub struct LayerLease {
     locks: Arc<Locks>,
     layers: Vec<PathBuf>,
 }
 
-impl PartialEq for Hold {
+impl PartialEq for LayerLease {
     fn eq(&self, other: &Self) -> bool {
         self.layers == other.layers
     }
 }
 
-impl Eq for Hold {}
+impl Eq for LayerLease {}
 
-impl Drop for Hold {
+impl Drop for LayerLease {
     fn drop(&mut self) {
-        let mut holds = self.locks.holds.lock();
+        let mut leases = self.locks.leases.lock();
         for layer in &self.layers {
-            match holds.get_mut(layer) {
+            match leases.get_mut(layer) {
                 Some(count @ 2..) => *count -= 1,
                 _ => {
-                    holds.remove(layer);
+                    leases.remove(layer);
                     let unlock = byte(layer, Purpose::Use, F_UNLCK);
                     // A lock that stays only protects its layer until this process exits.
                     let _ = fcntl(&self.locks.file, FcntlArg::F_OFD_SETLK(&unlock));

@@ -67,10 +67,8 @@ pub async fn read(
 /// Collects and verifies a manifest or config.
 pub async fn document(mut chunks: Chunks, digest: &str) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    while let Some(chunk) = chunks
-        .try_next()
-        .await?
-        .filter(|_| bytes.len() <= MAX_DOCUMENT_BYTES)
+    while let Some(chunk) = chunks.try_next().await?
+        && bytes.len() <= MAX_DOCUMENT_BYTES
     {
         bytes.extend_from_slice(&chunk);
     }
@@ -109,7 +107,10 @@ pub struct Share<'a> {
 impl<'a> Share<'a> {
     /// Joins the nodes that get this blob; `None` if there are no others.
     pub async fn join(store: &'a ImageStore, key: BlobKey, digest: &str, size: u64) -> Option<Self> {
-        let peers = store.peers.as_deref().filter(|_| is_digest(digest))?;
+        if !is_digest(digest) {
+            return None;
+        }
+        let peers = store.peers.as_deref()?;
         let offered = key.clone();
         let digest = digest.to_owned();
         // The blob is offered before enlisting, because peers then begin to ask for it.

@@ -36,10 +36,13 @@ impl Provenance {
     };
 
     /// Returns the provenance of the pull that gives these names.
-    pub fn of_pull(names: &Names) -> Self {
-        let name = names.digests.first().filter(|_| names.origin.is_none());
+    pub fn for_pull(names: &Names) -> Self {
+        let repository = match (names.origin, names.digests.first()) {
+            (None, Some(name)) => Some(repository(name).to_owned()),
+            _ => None,
+        };
         Self {
-            repository: name.map(|name| repository(name).to_owned()),
+            repository,
             is_open: names.reader.is_none(),
         }
     }

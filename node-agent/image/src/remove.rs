@@ -20,9 +20,9 @@ use crate::{
     size_of, sweep,
 };
 
-/// The processes whose holds stop a removal. The mounts of containers always do.
+/// The processes whose leases stop a removal. The mounts of containers always do.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Holders {
+enum LeaseOwners {
     All,
     /// Only this process, for a removal by name, because an agent also holds the images of pods that have
     /// ended.
@@ -45,7 +45,7 @@ impl ImageStore {
         let is_by_id = name == id || index.find(&name).is_none();
         if is_by_id || record.tags.iter().all(|t| *t == name) {
             return self
-                .remove_image(lock, index, &id, Holders::ThisProcess)
+                .remove_image(lock, index, &id, LeaseOwners::ThisProcess)
                 .map(drop);
         }
         index.untag(&name);
@@ -91,7 +91,7 @@ impl ImageStore {
             if !is_due || index.is_named_by(id, keep) {
                 continue;
             }
-            match self.remove_image(lock, index, id, Holders::All) {
+            match self.remove_image(lock, index, id, LeaseOwners::All) {
                 Ok(freed) => {
                     pruned.images.insert(id.clone());
                     pruned.bytes += freed;
@@ -147,7 +147,7 @@ impl ImageStore {
             if !index.unused(before).contains(&id) || !survey.allows_removal(&id, &index.images[&id]) {
                 continue;
             }
-            match self.remove_image(lock, index, &id, Holders::All) {
+            match self.remove_image(lock, index, &id, LeaseOwners::All) {
                 Ok(more) => {
                     tracing::info!(id, bytes = more, "removed an unused image to free disk space");
                     freed += more;
@@ -189,7 +189,7 @@ impl ImageStore {
         for layer in all.flatten().map(|entry| entry.path()) {
             let layer = std::slice::from_ref(&layer);
             if !recorded.contains(&layer[0]) && user_of(layer)?.is_none() {
-                gone.extend(self.move_to_tmp(layer, Holders::All)?.unwrap_or_default());
+                gone.extend(self.move_to_tmp(layer, LeaseOwners::All)?.unwrap_or_default());
             }
         }
         drop(lock);
@@ -201,7 +201,13 @@ impl ImageStore {
     }
 
     /// Removes an image and the layers that no other has; returns their bytes.
-    fn remove_image(&self, lock: File, mut index: Index, id: &str, holders: Holders) -> Result<u64, Error> {
+    fn remove_image(
+        &self,
+        lock: File,
+        mut index: Index,
+        id: &str,
+        owners: LeaseOwners,
+    ) -> Result<u64, Error> {
         let record = index.images.remove(id).unwrap_or_default();
         let is_shared = |layer: &String| index.images.values().any(|r| r.layers.contains(layer));
         let unused: Vec<PathBuf> = record
@@ -218,7 +224,7 @@ impl ImageStore {
             return Err(in_use(pid));
         }
         let gone = self
-            .move_to_tmp(&unused, holders)?
+            .move_to_tmp(&unused, owners)?
             .ok_or_else(|| in_use(nix::unistd::getpid().as_raw()))?;
         // A full disk has no room for the index before the layers are gone; until then it is locked.
         let dir = &self.inner.config.dir;
@@ -242,12 +248,12 @@ impl ImageStore {
     }
 
     /// Moves layers to where they can be deleted gradually; `None` if one of them is held.
-    fn move_to_tmp(&self, layers: &[PathBuf], holders: Holders) -> Result<Option<Vec<PathBuf>>, Error> {
-        let own = self.inner.locks.holds.lock();
+    fn move_to_tmp(&self, layers: &[PathBuf], owners: LeaseOwners) -> Result<Option<Vec<PathBuf>>, Error> {
+        let own = self.inner.locks.leases.lock();
         let exclusive = self.inner.locks.try_exclusive(layers, Purpose::Use);
         let exclusive = exclusive.map_err(|e| Error::store("lock", &self.inner.config.dir, e))?;
         if layers.iter().any(|layer| own.contains_key(layer))
-            || exclusive.is_none() && holders == Holders::All
+            || exclusive.is_none() && owners == LeaseOwners::All
         {
             return Ok(None);
         }
@@ -390,11 +396,11 @@ mod tests {
         };
         let left = unpacked("test-left");
         let coming = unpacked("test-coming");
-        let hold = store.hold(vec![coming.clone()]);
+        let lease = store.lease(vec![coming.clone()]);
         // A second store stands for another process that is importing.
         let other = ImageStore::open(store.inner.config.clone())
             .unwrap()
-            .hold(vec![left.clone()]);
+            .lease(vec![left.clone()]);
         assert_eq!(
             store.free(1, SystemTime::UNIX_EPOCH, &Survey::default()).unwrap(),
             0
@@ -403,7 +409,7 @@ mod tests {
         assert_eq!(store.free(1, SystemTime::now(), &Survey::default()).unwrap(), 100);
         assert_eq!((left.exists(), coming.exists()), (false, true));
         assert_eq!(names(&store), ["old"]);
-        drop(hold);
+        drop(lease);
         assert_eq!(store.free(1, SystemTime::now(), &Survey::default()).unwrap(), 100);
         assert!(!coming.exists());
     }

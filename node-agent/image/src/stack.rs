@@ -35,7 +35,7 @@ pub struct Attributes {
 }
 
 impl Attributes {
-    pub fn of(path: &Path) -> io::Result<Self> {
+    pub fn read(path: &Path) -> io::Result<Self> {
         let metadata = path.symlink_metadata()?;
         let names = match sized(|buffer| llistxattr(path, buffer)) {
             Err(Errno::OPNOTSUPP) => Vec::new(),
@@ -65,7 +65,7 @@ fn sized(read: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> Result<Vec<u8>, Er
 
 /// Gives `target` the attributes and the mtime of `source`.
 fn copy_attributes(source: &Path, target: &Path) -> io::Result<()> {
-    let attributes = Attributes::of(source)?;
+    let attributes = Attributes::read(source)?;
     let metadata = source.symlink_metadata()?;
     std::os::unix::fs::lchown(target, Some(attributes.owner.0), Some(attributes.owner.1))?;
     if !metadata.is_symlink() {
@@ -194,7 +194,7 @@ pub fn inherited_directories(layers: &[PathBuf]) -> io::Result<BTreeMap<PathBuf,
             };
             let path = path.join(name);
             let source = child.defining_part()?;
-            if source != child.parts[0] && Attributes::of(source)? != Attributes::of(&child.parts[0])? {
+            if source != child.parts[0] && Attributes::read(source)? != Attributes::read(&child.parts[0])? {
                 wrong.extend(path.ancestors().map(Path::to_owned));
             }
             sources.insert(path.clone(), source.to_owned());

@@ -80,9 +80,9 @@ impl UserFiles {
             below(&docker, "config.json"),
             below(&home, ".dockercfg"),
         ];
-        let of_user = [below(&config, "containers"), below(&config, "docker"), docker];
-        let of_host = ["/etc/containers", "/etc/docker", "/etc/containerd"].map(PathBuf::from);
-        let parents = of_user.into_iter().flatten().chain(of_host);
+        let from_user = [below(&config, "containers"), below(&config, "docker"), docker];
+        let from_host = ["/etc/containers", "/etc/docker", "/etc/containerd"].map(PathBuf::from);
+        let parents = from_user.into_iter().flatten().chain(from_host);
         Self {
             logins: logins.into_iter().flatten().collect(),
             certificate_dirs: parents.map(|dir| dir.join("certs.d")).collect(),

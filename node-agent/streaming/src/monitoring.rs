@@ -81,15 +81,15 @@ mod tests {
 
     #[test]
     fn only_the_monitoring_paths_are_reports() {
-        let of = |uri| Report::of(&Uri::from_static(uri));
+        let parse = |uri| Report::of(&Uri::from_static(uri));
         let usage = |format| Some(Report::Usage(format));
-        assert_eq!(of("/stats/summary/"), usage(UsageFormat::Summary));
+        assert_eq!(parse("/stats/summary/"), usage(UsageFormat::Summary));
         assert_eq!(
-            of("/stats/summary?only_cpu_and_memory=false"),
+            parse("/stats/summary?only_cpu_and_memory=false"),
             usage(UsageFormat::Summary)
         );
         assert_eq!(
-            of("/stats/summary?only_cpu_and_memory=true"),
+            parse("/stats/summary?only_cpu_and_memory=true"),
             usage(UsageFormat::CpuAndMemory)
         );
         for other in [
@@ -100,7 +100,7 @@ mod tests {
             "/exec/ns/p/c",
             "/containerLogs/ns/p/c",
         ] {
-            assert_eq!(of(other), None, "{other}");
+            assert_eq!(parse(other), None, "{other}");
         }
     }
 }

@@ -98,7 +98,8 @@ impl Transfers {
             .lock()
             .retain(|_, since| since.elapsed() < DETOUR_PERIOD);
         let dialer = self.dialer.lock().as_ref().and_then(Weak::upgrade);
-        if let Some(dialer) = dialer.filter(|_| !self.detours.lock().contains_key(node)) {
+        let has_timed_out = self.detours.lock().contains_key(node);
+        if !has_timed_out && let Some(dialer) = dialer {
             match timeout(DIRECT_TIMEOUT, dialer.dial_transfer(node)).await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(error)) => tracing::debug!(node, %error, "no direct transfer stream"),

@@ -208,8 +208,8 @@ fn program(rules: &[LinuxDeviceCgroup]) -> Vec<Instruction> {
     ];
     let default_rules: Vec<_> = default_rules().collect();
     let all: Vec<_> = rules.iter().chain(&default_rules).rev().collect();
-    for can_share_block in all.chunk_by(|a, b| can_share_block(a, b)) {
-        let block = block(can_share_block);
+    for similar in all.chunk_by(|a, b| can_share_block(a, b)) {
+        let block = block(similar);
         let unconditional = block.len() == 2;
         program.extend(block);
         if unconditional {
@@ -241,7 +241,7 @@ fn exact_number(number: Option<i64>) -> Option<i64> {
     number.filter(|number| *number >= 0)
 }
 
-/// Compiles rules that are [`can_share_block`] into a block that returns a verdict or jumps past its own end.
+/// Compiles rules that [`can_share_block`] into a block that allows, denies or jumps past its own end.
 fn block(rules: &[&LinuxDeviceCgroup]) -> Vec<Instruction> {
     let mut block = Vec::new();
     let rule = rules[0];
@@ -407,13 +407,16 @@ mod tests {
 
     #[test]
     fn rules_that_differ_in_their_minor_number_are_one_question() {
-        let of = |minors: &[i64]| -> Vec<_> {
+        let rules_for = |minors: &[i64]| -> Vec<_> {
             let one = |minor| rule(true, LinuxDeviceType::C, Some((10, minor)), "rw");
             minors.iter().map(|minor| one(*minor)).collect()
         };
-        assert_eq!(program(&of(&[1, 2, 3])).len(), program(&of(&[1])).len() + 2);
+        assert_eq!(
+            program(&rules_for(&[1, 2, 3])).len(),
+            program(&rules_for(&[1])).len() + 2
+        );
         // The order is preserved where it matters.
-        let mut rules = of(&[1, 2]);
+        let mut rules = rules_for(&[1, 2]);
         rules.insert(1, rule(false, LinuxDeviceType::C, Some((10, 1)), "r"));
         let program = program(&rules);
         assert!(!answer(&program, CHARACTER, READ, 10, 1) && answer(&program, CHARACTER, READ, 10, 2));

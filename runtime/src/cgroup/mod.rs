@@ -123,7 +123,7 @@ impl Base {
 }
 
 /// Makes this process and its children do without cgroups, unless it has looked for them already.
-pub(crate) fn forgo() {
+pub(crate) fn disable() {
     BASE.get_or_init(|| Base::none("cgroups are switched off".into()));
 }
 
@@ -190,13 +190,13 @@ fn find_v1(own: Vec<Hierarchy>) -> io::Result<Base> {
     let mut controllers = Vec::new();
     let ours: Vec<_> = own.iter().filter(|h| is_ours(h, systemd::runs)).collect();
     // Root can write to all hierarchies or to none, so one check suffices.
-    let by_right = rustix::process::geteuid().is_root()
+    let is_host_root = rustix::process::geteuid().is_root()
         && ours
             .first()
             .is_some_and(|h| files::may(&h.mount, Access::WRITE_OK))
         && skiff_sys::idmap::in_first_namespace();
     for h in ours {
-        if !by_right && !writable(&h.mount) {
+        if !is_host_root && !writable(&h.mount) {
             continue;
         }
         locations.push(BaseLocation {
@@ -414,11 +414,11 @@ impl Cgroup {
     ///
     /// # Errors
     /// As [`Cgroup::ours`].
-    pub fn of(id: &str, spec: &Spec, name: &str, by_systemd: bool) -> io::Result<Self> {
+    pub fn from_spec(id: &str, spec: &Spec, name: &str, by_systemd: bool) -> io::Result<Self> {
         let path = spec.linux().as_ref().and_then(|l| l.cgroups_path().as_ref());
         let path = path.map(|path| path.to_string_lossy()).unwrap_or_default();
         match &*path {
-            path if by_systemd => Self::of_systemd(path, id, spec.annotations().as_ref()),
+            path if by_systemd => Self::in_systemd_scope(path, id, spec.annotations().as_ref()),
             // The default lies directly under the root, to avoid creating and removing a parent each time.
             "" => Self::at(&format!("/{name}")),
             path => Self::at(path),

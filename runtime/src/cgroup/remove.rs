@@ -82,7 +82,7 @@ impl Cgroup {
         self.remove_with(LeftoverPolicy::Kill, reap)
     }
 
-    /// Like [`Cgroup::remove`], for a container whose own processes have all exited. LeftoverPolicy processes
+    /// Like [`Cgroup::remove`], for a container whose own processes have all exited. Remaining processes
     /// belong to another container in a nested cgroup, and are left alone.
     ///
     /// # Errors

@@ -42,7 +42,7 @@ impl Cgroup {
     ///
     /// # Errors
     /// If the path or a property is malformed, or systemd is not running; on v1, also for any user but root.
-    pub(super) fn of_systemd(
+    pub(super) fn in_systemd_scope(
         path: &str,
         id: &str,
         annotations: Option<&HashMap<String, String>>,
@@ -144,12 +144,13 @@ fn annotated_properties(annotations: Option<&HashMap<String, String>>) -> io::Re
                 Some(rest) => seconds(text).map(|value| (format!("{rest}USec"), value)),
                 None => value(text).map(|value| (name.to_owned(), value)),
             };
-            read.filter(|_| name.len() > 2 && name.bytes().all(|b| b.is_ascii_alphabetic()))
-                .ok_or_else(|| {
-                    invalid(format!(
-                        "annotation org.systemd.property.{name}={text} cannot be parsed"
-                    ))
-                })
+            let is_name = name.len() > 2 && name.bytes().all(|b| b.is_ascii_alphabetic());
+            match read {
+                Some(property) if is_name => Ok(property),
+                _ => Err(invalid(format!(
+                    "annotation org.systemd.property.{name}={text} cannot be parsed"
+                ))),
+            }
         })
         .collect()
 }
@@ -192,9 +193,9 @@ fn seconds(text: &str) -> Option<Value> {
 /// Whether to use the system manager. We are root of a user namespace both under a rootless engine and on a
 /// system that runs entirely in one; only the former has a user manager.
 fn uses_system_manager() -> bool {
-    let of_a_user =
+    let has_user_manager =
         || std::env::var_os("XDG_RUNTIME_DIR").is_some_and(|dir| Path::new(&dir).join("systemd").is_dir());
-    rustix::process::geteuid().is_root() && (in_first_namespace() || !of_a_user())
+    rustix::process::geteuid().is_root() && (in_first_namespace() || !has_user_manager())
 }
 
 /// Expands a slice name into its path: `a-b.slice` is `a.slice/a-b.slice`.

@@ -141,7 +141,7 @@ pub(super) struct Update {
 }
 
 impl Create {
-    fn of(given: &ParsedArgs) -> Result<Self, EarlyExit> {
+    fn from_args(given: &ParsedArgs) -> Result<Self, EarlyExit> {
         Ok(Create {
             bundle: given.path("bundle").unwrap_or_else(|| ".".into()),
             config: given.path("config").unwrap_or_else(|| "config.json".into()),
@@ -157,7 +157,7 @@ impl Create {
 }
 
 impl Exec {
-    fn of(given: &ParsedArgs) -> Result<Self, EarlyExit> {
+    fn from_args(given: &ParsedArgs) -> Result<Self, EarlyExit> {
         Ok(Exec {
             detach: given.has("detach"),
             tty: given.has("tty"),
@@ -187,7 +187,7 @@ impl Exec {
 }
 
 impl Update {
-    fn of(given: &ParsedArgs) -> Result<Self, EarlyExit> {
+    fn from_args(given: &ParsedArgs) -> Result<Self, EarlyExit> {
         let cpu = serde_json::json!({
             "period": given.number::<u64>("cpu-period")?,
             "quota": given.number::<i64>("cpu-quota")?,
@@ -693,17 +693,17 @@ impl Command {
                 bundle: given.path("bundle").unwrap_or_else(|| ".".into()),
                 rootless: given.has("rootless"),
             }),
-            "create" => Command::Create(Create::of(&given)?),
+            "create" => Command::Create(Create::from_args(&given)?),
             "start" => Command::Start { id: id()? },
             "run" => Command::Run(Run {
                 detach: given.has("detach"),
                 keep: given.has("keep"),
-                create: Create::of(&given)?,
+                create: Create::from_args(&given)?,
             }),
             "state" => Command::State { id: id()? },
             "pause" => Command::Pause { id: id()? },
             "resume" => Command::Resume { id: id()? },
-            "update" => Command::Update(Update::of(&given)?),
+            "update" => Command::Update(Update::from_args(&given)?),
             "events" => Command::Events(Events {
                 interval: given.text("interval")?.unwrap_or_else(|| "5s".to_owned()),
                 stats: given.has("stats"),
@@ -722,7 +722,7 @@ impl Command {
                 regex: given.has("regex"),
                 id: id()?,
             }),
-            "exec" => Command::Exec(Exec::of(&given)?),
+            "exec" => Command::Exec(Exec::from_args(&given)?),
             "list" => Command::List(List {
                 quiet: given.has("quiet"),
                 format: given.word("format", &["table", "json"])?,

@@ -775,8 +775,8 @@ mod tests {
         if let Some(profile) = spec.linux().as_ref().and_then(|l| l.seccomp().as_ref()) {
             let _ = Filter::compile(profile, None);
         }
-        let _ = Domain::of(&spec);
-        let _ = Cgroup::of("id", &spec, "name", true);
+        let _ = Domain::from_spec(&spec);
+        let _ = Cgroup::from_spec("id", &spec, "name", true);
     }
 
     /// A configuration with every property that could hold a mistake.

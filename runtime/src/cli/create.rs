@@ -9,7 +9,7 @@ use std::{
 
 use oci_spec::runtime::{Linux, LinuxDeviceCgroup, LinuxNamespaceType, LinuxResources, Mount, Spec};
 use rustix::fs::{Mode, OFlags};
-use skiff_sys::{path::straight_directory, process::Child};
+use skiff_sys::{path::symlink_free_directory, process::Child};
 
 use super::{
     args::{Args, Create, Run},
@@ -75,7 +75,7 @@ pub(super) fn run(store: &Store, args: &Run, all: &Args) -> io::Result<i32> {
             creation::kill_and_reap(&made.child);
             // The failure to start is the error to report, and `delete` removes what is left.
             let _ = lifecycle::clear(&made.entry, &made.saved, Some(&made.spec));
-            if Stage::of(&e) == Some(Stage::Exec) {
+            if Stage::from_error(&e) == Some(Stage::Exec) {
                 return Err(e);
             }
             return Err(e).context(|| "unable to start container process".into());
@@ -116,7 +116,7 @@ fn make(store: &Store, args: &Create, all: &Args, start_mode: StartMode) -> io::
     let detached = start_mode != StartMode::Run;
     let started_later = start_mode == StartMode::Create;
     let keep = keep_descriptors(args.preserve_fds)?;
-    let bundle = straight_directory(&args.bundle)
+    let bundle = symlink_free_directory(&args.bundle)
         .map_or_else(|| args.bundle.canonicalize(), Ok)
         .context(|| format!("open the bundle {:?}", args.bundle))?;
     let mut warnings = Vec::new();
@@ -137,7 +137,7 @@ fn make(store: &Store, args: &Create, all: &Args, start_mode: StartMode) -> io::
             "LISTEN_PID=1".to_owned(),
         ]);
     }
-    let cgroup = match Cgroup::of(&args.id, &spec, &store.cgroup_name(&args.id), all.by_systemd()) {
+    let cgroup = match Cgroup::from_spec(&args.id, &spec, &store.cgroup_name(&args.id), all.by_systemd()) {
         _ if all.cgroup_manager == "disabled" => None,
         Err(e) if e.kind() == io::ErrorKind::Unsupported => {
             check_cgroup_not_required(&spec).map_err(|refused| invalid(format!("{refused} ({e})")))?;
@@ -213,7 +213,7 @@ fn make(store: &Store, args: &Create, all: &Args, start_mode: StartMode) -> io::
 
 /// Attributes a mount error to the container's init, as runc does.
 fn attribute_to_init(error: io::Error) -> io::Error {
-    if Stage::of(&error) == Some(Stage::Mount) {
+    if Stage::from_error(&error) == Some(Stage::Mount) {
         Err::<(), _>(error)
             .context(|| "error during container init".into())
             .unwrap_err()
@@ -335,7 +335,7 @@ impl CreateRequest<'_> {
             },
         };
         strip_rootfs_prefix(&mut plan.spec, &rootfs);
-        let shared = SharedMounts::of(spec, &rootfs)?;
+        let shared = SharedMounts::from_spec(spec, &rootfs)?;
         if let Some(shared) = &shared {
             self.entry.save_shared(shared)?;
         }
@@ -393,8 +393,8 @@ impl CreateRequest<'_> {
     fn rootfs(&self, spec: &Spec) -> io::Result<PathBuf> {
         let path = spec.root().as_ref().map(|r| r.path().clone()).unwrap_or_default();
         let path = self.bundle.join(path);
-        if let Some(straight) = straight_directory(&path) {
-            return Ok(straight);
+        if let Some(canonical) = symlink_free_directory(&path) {
+            return Ok(canonical);
         }
         let path = path
             .canonicalize()

@@ -86,13 +86,13 @@ pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i
         process,
         cgroup,
         exact_cgroup: !args.cgroup.is_empty(),
-        domain: Domain::of(&spec),
+        domain: Domain::from_spec(&spec),
         seccomp,
         die_with_parent: false,
         keyring: Some(keyring),
         preserve_fds,
-        groups: container::Groups::of(spec.annotations()),
-        agent: Agent::of(&spec, state),
+        groups: container::Groups::from_annotations(spec.annotations()),
+        agent: Agent::from_spec(&spec, state),
     })
     .context(|| "unable to start container process".into())?;
     super::notes(all, &running.notes);

@@ -243,11 +243,13 @@ fn case_insensitive_matching_knows_every_field_and_map() {
     let mut names = BTreeSet::new();
     for path in fields::<Spec>("") {
         let parts: Vec<_> = path.split('.').map(|part| part.trim_end_matches("[]")).collect();
-        let verbatim = parts.iter().position(|part| Shape::of(part) == Shape::Verbatim);
+        let verbatim = parts
+            .iter()
+            .position(|part| Shape::for_field(part) == Shape::Verbatim);
         let parts = &parts[..verbatim.map_or(parts.len(), |at| at + 1)];
         for pair in parts.windows(2) {
             assert_eq!(
-                Shape::of(pair[0]) == Shape::MapOfStructs,
+                Shape::for_field(pair[0]) == Shape::MapOfStructs,
                 pair[1] == "*",
                 "{path}"
             );

@@ -283,7 +283,7 @@ fn recover(store: &Store, args: &Delete, by_systemd: bool) -> io::Result<()> {
         read => read.ok(),
     };
     if let Some(spec) = spec {
-        match Cgroup::of(id, &spec, &store.cgroup_name(id), by_systemd) {
+        match Cgroup::from_spec(id, &spec, &store.cgroup_name(id), by_systemd) {
             Ok(cgroup) => cgroup.remove(|| ())?,
             Err(e) if e.kind() == io::ErrorKind::Unsupported => (),
             Err(e) => return Err(e),
@@ -294,7 +294,7 @@ fn recover(store: &Store, args: &Delete, by_systemd: bool) -> io::Result<()> {
 
 /// Removes a container whose process has exited, but not a newer one that reuses its id.
 pub(super) fn clear(entry: &Entry, saved: &SavedState, spec: Option<&Spec>) -> io::Result<()> {
-    let Some(_held) = entry.hold(saved)? else {
+    let Some(_lock) = entry.lock(saved)? else {
         return Ok(());
     };
     if let Some(cgroup) = &saved.cgroup {

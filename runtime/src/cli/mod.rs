@@ -145,7 +145,7 @@ fn report(args: &Args, error: &io::Error) {
     let text = match args.command {
         Command::Create(_) => format!("{} create failed: {text}", name()),
         // The program was found but cannot be executed; runc prints this without a prefix.
-        Command::Run(_) if Stage::of(error) == Some(Stage::Exec) => text,
+        Command::Run(_) if Stage::from_error(error) == Some(Stage::Exec) => text,
         Command::Run(_) => format!("{} run failed: {text}", name()),
         Command::Exec(_) => format!("exec failed: {text}"),
         _ => text,
@@ -239,12 +239,12 @@ mod tests {
 
     #[test]
     fn errors_of_the_kernel_are_written_as_runc_does() {
-        let of = |number| io::Error::from_raw_os_error(number);
+        let error = |number| io::Error::from_raw_os_error(number);
         assert_eq!(
             words(&format!(
                 "open /x: {}: and {}.",
-                of(libc::ENOENT),
-                of(libc::EBUSY)
+                error(libc::ENOENT),
+                error(libc::EBUSY)
             )),
             "open /x: no such file or directory: and device or resource busy."
         );

@@ -28,7 +28,7 @@ pub(super) struct SharedMounts {
 
 impl SharedMounts {
     /// `None` for a container with a mount namespace.
-    pub fn of(spec: &Spec, rootfs: &Path) -> io::Result<Option<Self>> {
+    pub fn from_spec(spec: &Spec, rootfs: &Path) -> io::Result<Option<Self>> {
         if crate::container::listed_namespace(spec, LinuxNamespaceType::Mount).is_some() {
             return Ok(None);
         }

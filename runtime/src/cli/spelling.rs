@@ -246,7 +246,7 @@ pub(super) enum Shape {
 }
 
 impl Shape {
-    pub fn of(field: &str) -> Self {
+    pub fn for_field(field: &str) -> Self {
         match field {
             "netDevices" | "rdma" | "timeOffsets" => Shape::MapOfStructs,
             "annotations" | "sysctl" | "unified" => Shape::Verbatim,
@@ -361,7 +361,7 @@ fn read_field<'de, A: MapAccess<'de>>(
     // In Go, null clears pointers, maps and slices, and leaves scalars and the embedded `user` struct alone.
     let survives_null = field == "user" || !(value.is_object() || value.is_array());
     let earlier = survives_null.then(|| value.clone());
-    map.next_value_seed(Target(&mut value, Shape::of(field)))?;
+    map.next_value_seed(Target(&mut value, Shape::for_field(field)))?;
     if value.is_null() {
         value = earlier.unwrap_or_default();
     }

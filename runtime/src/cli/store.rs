@@ -279,7 +279,7 @@ impl Entry {
 
     /// Locks the container `saved` while the file descriptor is open, so that others can neither remove it
     /// nor reuse its id. `None` if that has already happened.
-    pub fn hold(&self, saved: &SavedState) -> io::Result<Option<OwnedFd>> {
+    pub fn lock(&self, saved: &SavedState) -> io::Result<Option<OwnedFd>> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let dir = match rustix::fs::open(&self.dir, flags, Mode::empty()) {
             Err(rustix::io::Errno::NOENT) => return Ok(None),

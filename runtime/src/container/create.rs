@@ -57,7 +57,7 @@ pub(crate) fn create(mut plan: Plan, meanwhile: impl FnOnce(&Child) -> bool) -> 
         _ => None,
     };
     let (ours, theirs) = wire::pair()?;
-    let home = network::OriginalNetns::of(&plan);
+    let home = network::OriginalNetns::for_plan(&plan);
     if home.is_some() {
         plan.new &= !(libc::CLONE_NEWNET as u64);
     }
@@ -100,7 +100,7 @@ pub(crate) fn create(mut plan: Plan, meanwhile: impl FnOnce(&Child) -> bool) -> 
     if let Err(e) = prepared {
         // Take the devices back before the kill, while their namespace still exists.
         if let Some(given) = &mut given {
-            given.take_back();
+            given.move_back();
         }
         kill_and_reap(&created.child);
         return Err(e);
@@ -187,7 +187,7 @@ fn prepare(
     if let Some(devices) = plan.spec.linux().as_ref().and_then(|l| l.net_devices().as_ref())
         && !devices.is_empty()
     {
-        *given = Some(MovedDevices::give(devices, network_namespace(plan, child)?)?);
+        *given = Some(MovedDevices::move_into(devices, network_namespace(plan, child)?)?);
     }
     let (tasks_files, deviations) = match &plan.cgroup {
         Some(cgroup) => {
@@ -281,7 +281,7 @@ fn ready(plan: &Plan, created: &mut WaitingProcess) -> io::Result<()> {
             }
             FromChild::Failed(failure) => return Err(failure.into()),
             FromChild::Listener => {
-                let agent = Agent::of(&plan.spec, || plan.state("creating", child.pid));
+                let agent = Agent::from_spec(&plan.spec, || plan.state("creating", child.pid));
                 let (Some(agent), Some(listener)) = (agent, fds.first()) else {
                     return Err(io::Error::other("there is no seccomp agent"));
                 };

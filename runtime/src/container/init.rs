@@ -147,7 +147,7 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
         process,
         linux: &super::linux(&plan.spec),
         mounts: plan.spec.mounts().as_deref().unwrap_or_default(),
-        groups: Groups::of(plan.spec.annotations()),
+        groups: Groups::from_annotations(plan.spec.annotations()),
     };
 
     let mut early_root = None;
@@ -193,7 +193,7 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
     }
     process::streams(&plan.stdio, console.as_ref(), process.user().uid(), setup.dev())?;
     drop(console);
-    schedule::Domain::of(&plan.spec).enter()?;
+    schedule::Domain::from_spec(&plan.spec).enter()?;
     setup.prepare_program(notes)
 }
 
@@ -470,8 +470,8 @@ impl Plan {
 
 fn enter_namespaces(plan: &Plan) -> io::Result<()> {
     // User and PID namespaces were joined before the clone.
-    let at_birth = |kind| matches!(kind, LinuxNamespaceType::User | LinuxNamespaceType::Pid);
-    for join in plan.join.iter().filter(|j| !at_birth(j.kind)) {
+    let is_joined_early = |kind| matches!(kind, LinuxNamespaceType::User | LinuxNamespaceType::Pid);
+    for join in plan.join.iter().filter(|j| !is_joined_early(j.kind)) {
         // Joined before we were in a user namespace that has no right over it.
         if plan.has_user_namespace() && is_ours(join)? {
             continue;

@@ -272,7 +272,7 @@ pub(crate) enum Groups {
 
 impl Groups {
     /// Reads crun's annotation with which engines let a container keep the caller's supplementary groups.
-    pub fn of(annotations: &Option<HashMap<String, String>>) -> Self {
+    pub fn from_annotations(annotations: &Option<HashMap<String, String>>) -> Self {
         let key = "run.oci.keep_original_groups";
         match annotations.as_ref().and_then(|all| all.get(key)) {
             Some(value) if value != "0" => Self::Keep,

@@ -49,7 +49,7 @@ impl MovedDevices {
     ///
     /// # Errors
     /// If a device does not exist or its new name is taken. Devices that were already moved are moved back.
-    pub fn give(devices: &HashMap<String, LinuxNetDevice>, namespace: OwnedFd) -> io::Result<Self> {
+    pub fn move_into(devices: &HashMap<String, LinuxNetDevice>, namespace: OwnedFd) -> io::Result<Self> {
         let mut given = MovedDevices {
             outside: NetlinkNamespace::here()?,
             inside: NetlinkNamespace::enter(namespace)?,
@@ -61,10 +61,10 @@ impl MovedDevices {
                 .as_deref()
                 .filter(|name| !name.is_empty())
                 .unwrap_or(name);
-            match given.outside.hand_over(name, &given.inside, wanted) {
+            match given.outside.move_device(name, &given.inside, wanted) {
                 Ok(new) => given.names.push((name.clone(), new)),
                 Err(e) => {
-                    given.take_back();
+                    given.move_back();
                     return Err(e).context(|| {
                         format!("move network device {name:?} into the container as {wanted:?}")
                     });
@@ -75,10 +75,10 @@ impl MovedDevices {
     }
 
     /// Moves the devices back under their old names, best effort, after a failed creation.
-    pub fn take_back(&mut self) {
+    pub fn move_back(&mut self) {
         for (outside, inside) in self.names.drain(..) {
             // The kernel returns a physical device by itself when the namespace ends.
-            let _ = self.inside.hand_over(&inside, &self.outside, &outside);
+            let _ = self.inside.move_device(&inside, &self.outside, &outside);
         }
     }
 }
@@ -113,7 +113,7 @@ impl NetlinkNamespace {
 
     /// Moves a device from here to `to`, as `wanted` (`%d` stands for the first free number there); returns
     /// its name there.
-    fn hand_over(&self, name: &str, to: &NetlinkNamespace, wanted: &str) -> io::Result<String> {
+    fn move_device(&self, name: &str, to: &NetlinkNamespace, wanted: &str) -> io::Result<String> {
         let index = self
             .index(name)?
             .ok_or_else(|| io::Error::from_raw_os_error(libc::ENODEV))?;
@@ -138,7 +138,7 @@ impl NetlinkNamespace {
                 }
             })
             .ok_or_else(|| io::Error::other("the device disappeared during the move"))?;
-        if let Err(e) = to.settle(index, addresses) {
+        if let Err(e) = to.configure(index, addresses) {
             // The failure to set the device up is the error to report.
             let _ = to.move_link(index, self, name);
             return Err(e);
@@ -147,7 +147,7 @@ impl NetlinkNamespace {
     }
 
     /// Restores a device's addresses and sets it up.
-    fn settle(&self, index: u32, addresses: Vec<AddressMessage>) -> io::Result<()> {
+    fn configure(&self, index: u32, addresses: Vec<AddressMessage>) -> io::Result<()> {
         for mut address in addresses {
             address.header.index = index;
             self.ask(

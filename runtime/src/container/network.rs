@@ -20,7 +20,7 @@ pub(super) struct OriginalNetns(OwnedFd);
 impl OriginalNetns {
     /// Returns `None` if the namespace must be created with the process (its user namespace must own it, or
     /// host devices move into it), or if we lack the privilege to return.
-    pub fn of(plan: &Plan) -> Option<Self> {
+    pub fn for_plan(plan: &Plan) -> Option<Self> {
         const NEW: u64 = (libc::CLONE_NEWNET | libc::CLONE_NEWUSER) as u64;
         let joins_user = plan.join.iter().any(|j| j.kind == LinuxNamespaceType::User);
         let linux = plan.spec.linux().as_ref();

@@ -24,7 +24,7 @@ pub(crate) struct Agent {
 
 impl Agent {
     /// The agent of a configuration; `state` is that of the container.
-    pub fn of(spec: &Spec, state: impl FnOnce() -> Value) -> Option<Self> {
+    pub fn from_spec(spec: &Spec, state: impl FnOnce() -> Value) -> Option<Self> {
         let seccomp = spec.linux().as_ref()?.seccomp().as_ref()?;
         Some(Agent {
             path: seccomp

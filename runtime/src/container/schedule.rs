@@ -82,7 +82,7 @@ pub(crate) struct Domain {
 
 impl Domain {
     /// The domain that a configuration describes.
-    pub fn of(spec: &Spec) -> Self {
+    pub fn from_spec(spec: &Spec) -> Self {
         let linux = spec.linux().as_ref();
         Domain {
             personality: linux.and_then(|l| l.personality().clone()),

@@ -96,10 +96,12 @@ impl Server<'_> {
             || ip.is_unspecified()
             || ip.is_multicast()
             || ip == Ipv4Addr::BROADCAST;
-        let wrong_namespace = match is_for_cluster {
-            true => self.host,
-            false if needs_host && self.replaced.contains(&fd) => self.routes.namespace,
-            false => return Ok(()),
+        let wrong_namespace = if is_for_cluster {
+            self.host
+        } else if needs_host && self.replaced.contains(&fd) {
+            self.routes.namespace
+        } else {
+            return Ok(());
         };
         // A socket that cannot be inspected stays in its namespace.
         let found = Caller::open(call.thread).ok().and_then(|caller| {

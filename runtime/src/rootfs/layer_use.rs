@@ -47,7 +47,7 @@ fn stores(layers: &[PathBuf]) -> io::Result<Vec<String>> {
 }
 
 /// Whether a mount says that it has no layer of these stores. One of an earlier release names no store.
-fn is_of_other_stores(mount: &Mount, stores: &[String]) -> bool {
+fn names_other_stores(mount: &Mount, stores: &[String]) -> bool {
     let source = mount.source.to_string_lossy();
     let named = source.strip_prefix(SOURCE_PREFIX);
     named.is_some_and(|named| {
@@ -70,6 +70,6 @@ pub fn find_layer_user(layers: &[PathBuf]) -> io::Result<Option<i32>> {
         .map(|name| name.get(..SHORT_NAME).unwrap_or(name))
         .collect();
     mount_table::find_process(|mount| {
-        names.iter().any(|name| mount.mentions(name)) && !is_of_other_stores(mount, &stores)
+        names.iter().any(|name| mount.mentions(name)) && !names_other_stores(mount, &stores)
     })
 }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use rustix::fs::OFlags;
-use skiff_sys::path::{Kind, make_in_root, make_straight, open_straight};
+use skiff_sys::path::{Kind, make_in_root, make_without_symlinks, open_straight};
 
 use super::{Root, fd_path};
 use crate::error::invalid;
@@ -46,7 +46,7 @@ impl Root<'_> {
     /// Opens the mount point for procfs or sysfs, which must be a directory that is reached without symlinks.
     pub(super) fn plain_directory(&self, destination: &Path) -> io::Result<Target> {
         let refused = || invalid(format!("{destination:?} must be mounted on ordinary directory"));
-        let found = match self.straight(destination, Kind::Directory) {
+        let found = match self.target_without_symlinks(destination, Kind::Directory) {
             Err(e) if e.raw_os_error() == Some(libc::ELOOP) => return Err(refused()),
             done => done?.ok_or_else(refused)?,
         };
@@ -60,7 +60,7 @@ impl Root<'_> {
     /// Opens a mount point, creating it if it is missing.
     pub(super) fn target(&self, destination: &Path, kind: Kind) -> io::Result<Target> {
         // If the quick way fails, the general one reports the error.
-        if let Ok(Some(found)) = self.straight(destination, kind) {
+        if let Ok(Some(found)) = self.target_without_symlinks(destination, kind) {
             return Ok(found);
         }
         let fd = make_in_root(self.fd.as_fd(), destination, kind)?;
@@ -68,7 +68,7 @@ impl Root<'_> {
     }
 
     /// The fast path of [`Root::target`] for the usual path without symlinks; `None` for a path with `..`.
-    fn straight(&self, destination: &Path, kind: Kind) -> io::Result<Option<Target>> {
+    fn target_without_symlinks(&self, destination: &Path, kind: Kind) -> io::Result<Option<Target>> {
         if destination.components().any(|c| c == Component::ParentDir) {
             return Ok(None);
         }
@@ -76,7 +76,7 @@ impl Root<'_> {
         let fd = match open() {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 let made = match kind {
-                    Kind::Directory => make_straight(self.fd.as_fd(), destination),
+                    Kind::Directory => make_without_symlinks(self.fd.as_fd(), destination),
                     Kind::File => None,
                 };
                 match made {

@@ -1,7 +1,7 @@
-//! Shortens a filter without changing its verdicts.
+//! Shortens a filter without changing its actions.
 //!
 //! libseccomp compares the system call number with each number in the profile. Most consecutive calls share
-//! one verdict regardless of their arguments. A table of such ranges is a quarter as long, and the kernel,
+//! one action regardless of their arguments. A table of such ranges is a quarter as long, and the kernel,
 //! which translates the filter again for each container, takes less than half the time. Only calls whose
 //! arguments matter continue to the rest of the filter.
 
@@ -37,7 +37,7 @@ pub fn compact(filter: &[Instruction]) -> Option<Vec<Instruction>> {
     architectures.sort_unstable();
     architectures.dedup();
     others.dedup();
-    let [Verdict::Always(others)] = others[..] else {
+    let [FilterResult::Always(others)] = others[..] else {
         return None;
     };
 
@@ -66,11 +66,11 @@ pub fn compact(filter: &[Instruction]) -> Option<Vec<Instruction>> {
 /// Placeholder for a jump whose length is not yet known.
 const TO_THE_REST: u16 = u16::MAX;
 
-/// A filter's verdict on a system call.
+/// A filter's action on a system call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum FilterResult {
     Always(u32),
-    /// The verdict depends on the arguments.
+    /// The action depends on the arguments.
     Depends,
 }
 
@@ -81,12 +81,12 @@ struct Filter<'a> {
 }
 
 impl Filter<'_> {
-    /// Returns the verdicts for an architecture; each applies from its number up to the next entry's.
-    fn table(&mut self, architecture: u32, numbers: &[u32]) -> Option<Vec<(u32, Verdict)>> {
-        let mut table: Vec<(u32, Verdict)> = Vec::new();
+    /// Returns the actions for an architecture; each applies from its number up to the next entry's.
+    fn table(&mut self, architecture: u32, numbers: &[u32]) -> Option<Vec<(u32, FilterResult)>> {
+        let mut table: Vec<(u32, FilterResult)> = Vec::new();
         for &number in numbers {
             let answer = self.answer(architecture, number, |_| ())?;
-            if answer == Verdict::Depends {
+            if answer == FilterResult::Depends {
                 self.need(architecture, number)?;
             }
             if table.last().is_none_or(|(_, last)| *last != answer) {
@@ -98,7 +98,7 @@ impl Filter<'_> {
 
     /// Evaluates a call until its arguments matter. Calls `asked` with each architecture that it is compared
     /// with.
-    fn answer(&self, architecture: u32, number: u32, mut asked: impl FnMut(u32)) -> Option<Verdict> {
+    fn answer(&self, architecture: u32, number: u32, mut asked: impl FnMut(u32)) -> Option<FilterResult> {
         let mut at = 0;
         let mut loaded = 0;
         let mut is_architecture = false;
@@ -108,9 +108,9 @@ impl Filter<'_> {
             match i.code {
                 LOAD if i.value == ARCHITECTURE => (loaded, is_architecture) = (architecture, true),
                 LOAD if i.value == NUMBER => (loaded, is_architecture) = (number, false),
-                LOAD => return Some(Verdict::Depends),
+                LOAD => return Some(FilterResult::Depends),
                 JUMP => at += i.value as usize,
-                RETURN => return Some(Verdict::Always(i.value)),
+                RETURN => return Some(FilterResult::Always(i.value)),
                 _ => {
                     match (is_architecture, i.code) {
                         (true, IF_EQUAL) => asked(i.value),
@@ -189,7 +189,7 @@ impl Filter<'_> {
     }
 }
 
-/// A binary search that finds the range of a call's number and returns its verdict.
+/// A binary search that finds the range of a call's number and returns its action.
 struct Search {
     /// The start of the upper half, and the next step for the lower and for the upper half.
     steps: Vec<(u32, Next, Next)>,
@@ -198,13 +198,13 @@ struct Search {
 #[derive(Clone, Copy)]
 enum Next {
     Step(usize),
-    Verdict(Verdict),
+    Leaf(FilterResult),
 }
 
 impl Search {
     /// Returns `None` if a conditional jump would be too long.
-    fn instructions(ranges: &[(u32, Verdict)]) -> Option<Vec<Instruction>> {
-        let mut answers: Vec<Verdict> = Vec::new();
+    fn instructions(ranges: &[(u32, FilterResult)]) -> Option<Vec<Instruction>> {
+        let mut answers: Vec<FilterResult> = Vec::new();
         for (_, answer) in ranges {
             if !answers.contains(answer) {
                 answers.push(*answer);
@@ -212,10 +212,10 @@ impl Search {
         }
         let mut search = Self { steps: Vec::new() };
         search.add(ranges)?;
-        // The program has the steps first, and then each verdict once.
+        // The program has the steps first, and then each action once.
         let place = |next| match next {
             Next::Step(at) => Some(at),
-            Next::Verdict(answer) => {
+            Next::Leaf(answer) => {
                 Some(search.steps.len() + answers.iter().position(|known| *known == answer)?)
             }
         };
@@ -230,17 +230,17 @@ impl Search {
             ));
         }
         all.extend(answers.iter().map(|answer| match answer {
-            Verdict::Always(answer) => Instruction::plain(RETURN, *answer),
-            Verdict::Depends => Instruction::plain(TO_THE_REST, 0),
+            FilterResult::Always(answer) => Instruction::plain(RETURN, *answer),
+            FilterResult::Depends => Instruction::plain(TO_THE_REST, 0),
         }));
         Some(all)
     }
 
-    fn add(&mut self, ranges: &[(u32, Verdict)]) -> Option<Next> {
+    fn add(&mut self, ranges: &[(u32, FilterResult)]) -> Option<Next> {
         let (below, from) = ranges.split_at(ranges.len() / 2);
         let (first, answer) = *from.first()?;
         if below.is_empty() {
-            return Some(Next::Verdict(answer));
+            return Some(Next::Leaf(answer));
         }
         let at = self.steps.len();
         self.steps.push((first, Next::Step(at), Next::Step(at)));
@@ -329,7 +329,7 @@ mod tests {
         let mut profile = default_seccomp();
         profile.set_architectures(Some(vec![Arch::ScmpArchAarch64, Arch::ScmpArchArm]));
         let filter = compact(&whole(&profile).unwrap()).unwrap();
-        let verdict = |number: u32| {
+        let action = |number: u32| {
             let mut data = [0; 16];
             data[0] = number;
             data[1] = ARM;
@@ -337,11 +337,11 @@ mod tests {
         };
         // The calls are arm_fadvise64_64, sync_file_range2, breakpoint, cacheflush and set_tls.
         for number in [270, 341, 0xf_0001, 0xf_0002, 0xf_0005] {
-            assert_eq!(verdict(number), Some(libc::SECCOMP_RET_ALLOW), "{number:#x}");
+            assert_eq!(action(number), Some(libc::SECCOMP_RET_ALLOW), "{number:#x}");
         }
         // The calls are usr26 and one of a future kernel.
         for (number, errno) in [(0xf_0003, libc::EPERM), (999, libc::ENOSYS)] {
-            assert_eq!(verdict(number), Some(libc::SECCOMP_RET_ERRNO | errno as u32));
+            assert_eq!(action(number), Some(libc::SECCOMP_RET_ERRNO | errno as u32));
         }
     }
 

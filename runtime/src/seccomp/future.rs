@@ -79,8 +79,8 @@ fn instructions(last: &[(u32, u32)]) -> Vec<Instruction> {
         .map(|&(arch, number)| {
             let refuse = Instruction::plain(RETURN, RETURN_ERRNO | libc::ENOSYS as u32);
             let mut section = vec![Instruction::plain(LOAD, NUMBER)];
-            match x32.filter(|_| arch == x86_64) {
-                Some(x32) => section.extend([
+            match x32 {
+                Some(x32) if arch == x86_64 => section.extend([
                     Instruction::branch(IF_NOT_LESS, X32, 3, 0),
                     Instruction::branch(IF_GREATER, number, 0, 1),
                     refuse,
@@ -88,12 +88,12 @@ fn instructions(last: &[(u32, u32)]) -> Vec<Instruction> {
                     Instruction::branch(IF_GREATER, x32 | X32, 0, 1),
                     refuse,
                 ]),
-                None if arch == Arch::ScmpArchArm as u32 => section.extend([
+                _ if arch == Arch::ScmpArchArm as u32 => section.extend([
                     Instruction::branch(IF_NOT_LESS, ARM_PRIVATE, 2, 0),
                     Instruction::branch(IF_GREATER, number, 0, 1),
                     refuse,
                 ]),
-                None => section.extend([Instruction::branch(IF_GREATER, number, 0, 1), refuse]),
+                _ => section.extend([Instruction::branch(IF_GREATER, number, 0, 1), refuse]),
             }
             section.insert(0, Instruction::branch(IF_EQUAL, arch, 0, section.len() as u8 + 1));
             section

@@ -86,17 +86,17 @@ impl Filter {
     }
 
     /// Splits a filter that notifies an agent into one that only notifies and one that does everything else.
-    /// The kernel applies the strictest verdict of all filters, so both together equal this one. Source:
+    /// The kernel applies the strictest action of all filters, so both together equal this one. Source:
     /// seccomp(2), "Filter return values".
     pub fn split_notifying(&self) -> Option<(Filter, Filter)> {
         const LISTENER: u64 =
             libc::SECCOMP_FILTER_FLAG_NEW_LISTENER | libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV;
         let part = |notifying: bool, flags: u64| {
             let mut instructions = program::from_bytes(&self.bpf);
-            for verdict in instructions.iter_mut().filter(|i| i.code == program::RETURN) {
-                let action = verdict.value & libc::SECCOMP_RET_ACTION_FULL;
+            for instruction in instructions.iter_mut().filter(|i| i.code == program::RETURN) {
+                let action = instruction.value & libc::SECCOMP_RET_ACTION_FULL;
                 if (action == libc::SECCOMP_RET_USER_NOTIF) != notifying {
-                    verdict.value = libc::SECCOMP_RET_ALLOW;
+                    instruction.value = libc::SECCOMP_RET_ALLOW;
                 }
             }
             let bpf = program::to_bytes(&instructions).into();

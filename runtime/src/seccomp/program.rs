@@ -75,7 +75,7 @@ pub fn from_bytes(bytes: &[u8]) -> Vec<Instruction> {
 }
 
 /// Interprets a program as the kernel does; `data` holds the words of `struct seccomp_data`. `None` if it
-/// ends without a verdict.
+/// ends without an action.
 #[cfg(test)]
 pub fn run(program: &[Instruction], data: &[u32; 16]) -> Option<u32> {
     let mut at = 0;

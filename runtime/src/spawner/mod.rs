@@ -70,7 +70,7 @@ impl Spawner {
     /// # Errors
     /// As [`Spawner::start`].
     pub fn start_for_trial() -> io::Result<Self> {
-        crate::cgroup::forgo();
+        crate::cgroup::disable();
         Self::start()
     }
 

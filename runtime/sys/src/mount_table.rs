@@ -109,17 +109,17 @@ pub fn parse(table: &[u8]) -> io::Result<Vec<Mount>> {
 fn parse_line(line: &[u8]) -> Option<Mount> {
     let is_space = |byte: &u8| *byte == b' ';
     let separator = line.windows(3).position(|window| window == b" - ")?;
-    let mut of_mount = line[..separator].split(is_space);
+    let mut mount_fields = line[..separator].split(is_space);
     // Some filesystems do not escape the spaces in their options.
-    let mut of_filesystem = line[separator + 3..].splitn(3, is_space);
+    let mut filesystem_fields = line[separator + 3..].splitn(3, is_space);
     Some(Mount {
-        id: str::from_utf8(of_mount.next()?).ok()?.parse().ok()?,
-        root: unescape(of_mount.nth(2)?).into(),
-        point: unescape(of_mount.next()?).into(),
-        is_shared: of_mount.any(|field| field.starts_with(b"shared:")),
-        fs_type: unescape(of_filesystem.next()?),
-        source: unescape(of_filesystem.next()?),
-        options: OsString::from_vec(of_filesystem.next()?.to_vec()),
+        id: str::from_utf8(mount_fields.next()?).ok()?.parse().ok()?,
+        root: unescape(mount_fields.nth(2)?).into(),
+        point: unescape(mount_fields.next()?).into(),
+        is_shared: mount_fields.any(|field| field.starts_with(b"shared:")),
+        fs_type: unescape(filesystem_fields.next()?),
+        source: unescape(filesystem_fields.next()?),
+        options: OsString::from_vec(filesystem_fields.next()?.to_vec()),
     })
 }
 

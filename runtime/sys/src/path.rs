@@ -49,7 +49,7 @@ pub fn open_straight(root: BorrowedFd<'_>, path: &Path, flags: OFlags) -> io::Re
 
 /// Returns the directory `path` without empty components, if it is absolute and contains no symlink and no
 /// `..`. This takes one system call; [`Path::canonicalize`] gives the same result with one per component.
-pub fn straight_directory(path: &Path) -> Option<PathBuf> {
+pub fn symlink_free_directory(path: &Path) -> Option<PathBuf> {
     let is_plain = |part| matches!(part, Component::RootDir | Component::Normal(_));
     if !path.is_absolute() || !path.components().all(is_plain) {
         return None;
@@ -62,7 +62,7 @@ pub fn straight_directory(path: &Path) -> Option<PathBuf> {
 
 /// Creates and opens (`O_PATH`) the directory `path` in the common case that its parent exists and the path
 /// has no symlinks; `None` otherwise.
-pub fn make_straight(root: BorrowedFd<'_>, path: &Path) -> Option<OwnedFd> {
+pub fn make_without_symlinks(root: BorrowedFd<'_>, path: &Path) -> Option<OwnedFd> {
     let name = path.file_name()?;
     let parent = open_straight(root, path.parent()?, OFlags::PATH | OFlags::DIRECTORY).ok()?;
     rustix::fs::mkdirat(&parent, name, Mode::from_raw_mode(0o755)).ok()?;
@@ -187,10 +187,13 @@ mod tests {
         let fd = root(dir.path());
         fs::create_dir(dir.path().join("dev")).unwrap();
         symlink("dev", dir.path().join("link")).unwrap();
-        assert!(make_straight(fd.as_fd(), Path::new("/dev/pts")).is_some());
+        assert!(make_without_symlinks(fd.as_fd(), Path::new("/dev/pts")).is_some());
         assert!(dir.path().join("dev/pts").is_dir());
         for other in ["/dev/pts", "/link/shm", "/dev/a/b", "/", "/dev/.."] {
-            assert!(make_straight(fd.as_fd(), Path::new(other)).is_none(), "{other}");
+            assert!(
+                make_without_symlinks(fd.as_fd(), Path::new(other)).is_none(),
+                "{other}"
+            );
         }
         assert_eq!(fs::read_dir(dir.path().join("dev")).unwrap().count(), 1);
     }
@@ -202,15 +205,15 @@ mod tests {
         fs::create_dir_all(top.join("a/b")).unwrap();
         fs::write(top.join("file"), "").unwrap();
         symlink("a", top.join("link")).unwrap();
-        let found = straight_directory(&top.join("a//./b/")).unwrap();
+        let found = symlink_free_directory(&top.join("a//./b/")).unwrap();
         assert_eq!(
             found.as_os_str(),
             top.join("a/b").canonicalize().unwrap().as_os_str()
         );
         for other in ["link/b", "link", "a/../a", "file", "missing"] {
-            assert!(straight_directory(&top.join(other)).is_none(), "{other}");
+            assert!(symlink_free_directory(&top.join(other)).is_none(), "{other}");
         }
-        assert!(straight_directory(Path::new("src")).is_none());
+        assert!(symlink_free_directory(Path::new("src")).is_none());
     }
 
     #[test]

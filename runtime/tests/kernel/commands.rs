@@ -124,8 +124,10 @@ fn each_limit(world: &World) -> Outcome {
     let disk = fs::read_dir("/sys/class/block")?.flatten().find_map(|entry| {
         let path = entry.path();
         // The kernel counts bytes only for whole disks.
-        let whole = !path.join("partition").exists() && path.join("device").exists();
-        fs::read_to_string(path.join("dev")).ok().filter(|_| whole)
+        if path.join("partition").exists() || !path.join("device").exists() {
+            return None;
+        }
+        fs::read_to_string(path.join("dev")).ok()
     });
     let cases = [
         json!({"memory": {"limit": 64 << 20, "reservation": 32 << 20, "swap": 96 << 20, "swappiness": 13, "kernelTCP": 16 << 20,

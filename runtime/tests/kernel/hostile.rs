@@ -542,8 +542,10 @@ fn hierarchies(world: &World) -> Outcome {
     for may_mount in [false, true] {
         let path = bundle(world, &["sh", "-c", &script], |v| {
             let sets = v["process"]["capabilities"].as_object_mut().expect("sets");
-            for set in sets.values_mut().filter(|_| may_mount) {
-                set.as_array_mut().expect("names").push("CAP_SYS_ADMIN".into());
+            if may_mount {
+                for set in sets.values_mut() {
+                    set.as_array_mut().expect("names").push("CAP_SYS_ADMIN".into());
+                }
             }
         })?;
         let shown = ok(&mut world.oci(&["run", "--bundle", &path, "a"]))?;

@@ -304,25 +304,26 @@ fn binds(world: &World) -> Outcome {
 }
 
 fn propagation(world: &World) -> Outcome {
-    let of = |point: &str| format!("grep ' {point} ' /proc/self/mountinfo | head -n1 | sed 's/ - .*//'");
+    let show_mount =
+        |point: &str| format!("grep ' {point} ' /proc/self/mountinfo | head -n1 | sed 's/ - .*//'");
     for (word, shared) in [
         ("shared", true),
         ("rshared", true),
         ("private", false),
         ("rslave", false),
     ] {
-        let out = run(world, &of("/"), json!([]), |v| {
+        let out = run(world, &show_mount("/"), json!([]), |v| {
             v["linux"]["rootfsPropagation"] = word.into();
         })?;
         ensure!(out.contains("shared:") == shared, "{word}: {out}");
     }
-    let out = run(world, &of("/"), json!([]), |v| {
+    let out = run(world, &show_mount("/"), json!([]), |v| {
         v["linux"]["rootfsPropagation"] = "unbindable".into();
     })?;
     ensure!(out.contains("unbindable"), "{out}");
     let out = run(
         world,
-        &of("/mnt"),
+        &show_mount("/mnt"),
         json!([{"destination": "/mnt", "type": "tmpfs", "source": "tmpfs", "options": ["rshared"]}]),
         |_| (),
     )?;
@@ -390,9 +391,9 @@ fn shared(world: &World) -> Outcome {
     let path = bundle(world, &["sleep", "1000"], shares_mounts)?;
     detached(&mut world.oci(&["run", "--detach", "--bundle", &path, "a"]))?;
     let pid = state(world, "a")?["pid"].to_string();
-    let of = |pid: &str, what: &str| fs::read_link(format!("/proc/{pid}/{what}"));
-    ensure!(of(&pid, "ns/mnt")? == of("self", "ns/mnt")?);
-    ensure!(of(&pid, "root")? == fs::canonicalize(world.layer())?);
+    let link = |pid: &str, what: &str| fs::read_link(format!("/proc/{pid}/{what}"));
+    ensure!(link(&pid, "ns/mnt")? == link("self", "ns/mnt")?);
+    ensure!(link(&pid, "root")? == fs::canonicalize(world.layer())?);
     let inside = ok(&mut world.oci(&["exec", "a", "sh", "-c", "echo /*; cat /proc/1/comm; : </dev/null"]))?;
     ensure!(
         inside.contains("/proc") && inside.ends_with("\nsleep\n"),

@@ -82,7 +82,7 @@ impl Files {
         clippy::disallowed_methods,
         reason = "it seeks past the blobs, and uses no attributes of files"
     )]
-    pub fn of_archive(mut input: File, spool: &Path, progress: &Progress) -> Result<Self> {
+    pub fn from_archive(mut input: File, spool: &Path, progress: &Progress) -> Result<Self> {
         let whole = Section::whole(input.try_clone()?)?;
         if input.metadata()?.is_file() && input.stream_position()? == 0 && !is_compressed(&whole.magic()?) {
             return Self::list(tar::Archive::new(input).entries_with_seek()?, |entry| {
@@ -246,7 +246,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("archive");
         std::fs::write(&file, archive.into_inner().unwrap()).unwrap();
-        let files = Files::of_archive(File::open(&file).unwrap(), dir.path(), &Progress::default()).unwrap();
+        let files =
+            Files::from_archive(File::open(&file).unwrap(), dir.path(), &Progress::default()).unwrap();
         assert_eq!(files.document("./a/layer.tar").unwrap(), b"layer");
         assert!(files.open("d/layer.tar").is_err());
     }

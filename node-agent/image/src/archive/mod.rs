@@ -43,8 +43,8 @@ impl Archive {
         let name = name.map(parse).transpose()?;
         let open = || match stream {
             None if source.is_dir() => Ok(Files::Directory(source.into())),
-            None => Files::of_archive(File::open(source)?, spool, progress),
-            Some(stream) => Files::of_archive(stream, spool, progress),
+            None => Files::from_archive(File::open(source)?, spool, progress),
+            Some(stream) => Files::from_archive(stream, spool, progress),
         };
         let files = open().map_err(|error| Error::store("import", source, error))?;
         Ok(Self {
@@ -139,7 +139,9 @@ fn docker_archive(files: &Files, host: &Host) -> Result<Vec<LocalImage>> {
         let in_layout = layout.iter().find(|other| other.id == id);
         // A tag that is not a valid name is left out, because no pod could use it.
         let mut names: Vec<_> = image.repo_tags.iter().filter_map(|tag| parse(tag).ok()).collect();
-        if let Some(other) = in_layout.filter(|_| names.is_empty()) {
+        if names.is_empty()
+            && let Some(other) = in_layout
+        {
             names.clone_from(&other.names);
         }
         found.push(LocalImage {
@@ -169,8 +171,8 @@ fn oci_layout(files: &Files, host: &Host) -> Result<Vec<LocalImage>> {
     let mut no_platform = None;
     for entry in &entries {
         // Entries with one name are the platforms of one image.
-        let rivals = entries.iter().filter(|other| label(other) == label(entry));
-        if rank(entry).is_none() || rank(entry) != rivals.filter_map(rank).min() {
+        let same_name = entries.iter().filter(|other| label(other) == label(entry));
+        if rank(entry).is_none() || rank(entry) != same_name.filter_map(rank).min() {
             continue;
         }
         let is_platform =

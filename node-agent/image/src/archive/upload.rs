@@ -47,7 +47,7 @@ impl Upload {
         named.all(|(_, digest)| digest == self.digest()) && digests.all(|digest| is_digest(digest))
     }
 
-    pub(crate) fn is_of(&self, image: &LocalImage) -> bool {
+    pub(crate) fn matches_image(&self, image: &LocalImage) -> bool {
         self.names == names(image)
     }
 

@@ -228,7 +228,7 @@ fn binary_attributes_do_not_hide_the_pax_records_after_them() {
     assert_eq!(std::fs::read(&file).unwrap(), b"content");
     let metadata = file.metadata().unwrap();
     assert_eq!((metadata.mtime(), metadata.mtime_nsec()), (1234, 500_000_000));
-    let xattrs = crate::stack::Attributes::of(&file).unwrap().xattrs;
+    let xattrs = crate::stack::Attributes::read(&file).unwrap().xattrs;
     assert_eq!(xattrs[&b"user.binary"[..]], value);
     assert_eq!(xattrs[&b"user.empty"[..]], b"");
 }

@@ -131,8 +131,10 @@ pub fn may_receive_credentials(owner: &Url, url: &Url) -> bool {
 }
 
 fn redirect_target(response: &Response) -> Option<Url> {
-    let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
-    let location = response.headers().get(LOCATION).filter(|_| is_redirect)?;
+    if !matches!(response.status().as_u16(), 301..=303 | 307 | 308) {
+        return None;
+    }
+    let location = response.headers().get(LOCATION)?;
     response
         .url()
         .join(str::from_utf8(location.as_bytes()).ok()?)
@@ -273,7 +275,11 @@ impl Http {
     /// Returns the check for the server of `url`, unless a certificate proves who that is.
     fn listener_check(&self, url: &Url) -> Option<&dyn ListenerCheck> {
         let is_proven = self.verifies && url.scheme() == "https";
-        self.listeners.as_deref().filter(|_| !is_proven)
+        if is_proven {
+            None
+        } else {
+            self.listeners.as_deref()
+        }
     }
 
     /// Checks the addresses that a request may go to, so that its credentials reach no untrusted listener.

@@ -28,8 +28,8 @@ pub fn unverified_addresses(
     mirrors: &[(String, String)],
     registries: &Registries,
 ) -> Vec<(String, u16)> {
-    let of_flags = insecure.iter().chain(mirrors.iter().map(|(_, mirror)| mirror));
-    let of_file = registries
+    let in_flags = insecure.iter().chain(mirrors.iter().map(|(_, mirror)| mirror));
+    let in_file = registries
         .mirrors
         .iter()
         .flat_map(|(_, mirrors)| &mirrors.endpoints);
@@ -41,8 +41,8 @@ pub fn unverified_addresses(
             || endpoints.any(|endpoint| endpoint.root.scheme() == "http" || !endpoint.verify)
     };
     // A range of addresses parses as a location without a port.
-    let locations = of_flags
-        .chain(of_file)
+    let locations = in_flags
+        .chain(in_file)
         .chain(with_settings)
         .filter_map(|text| Location::parse(text).ok());
     locations

@@ -6,6 +6,8 @@
 mod access;
 mod auth;
 mod challenge;
+#[cfg(test)]
+mod concurrency_tests;
 mod earlier_releases;
 mod endpoint;
 mod file;
@@ -26,8 +28,6 @@ mod settings;
 #[cfg(test)]
 mod tests;
 mod tls;
-#[cfg(test)]
-mod turn_tests;
 
 use reqwest::StatusCode;
 
@@ -62,7 +62,7 @@ pub async fn pull(
     progress: &Progress,
     answers: &mut Answers,
 ) -> Result<Image, Error> {
-    let _turn = store.pull_turn(&reference.whole()).await;
+    let _locks = store.lock_pull(&reference.whole()).await;
     let pull = Pull::new(store, reference, keyring, progress);
     pull.try_sources::<WholeImage>(answers).await
 }
@@ -76,23 +76,23 @@ pub async fn resolve(store: &ImageStore, reference: &Reference, keyring: &Keyrin
 
 /// The work of a try.
 #[async_trait::async_trait]
-trait Goal {
+trait Operation {
     type Output: Send;
     /// Whether the work goes beyond resolving the name.
     const FETCHES_CONTENT: bool;
 
     /// Does the work. Also returns the digests that the name leads to, outermost first.
-    async fn reach(puller: &Puller<'_>) -> Result<(Self::Output, Vec<String>), Error>;
+    async fn run(puller: &Puller<'_>) -> Result<(Self::Output, Vec<String>), Error>;
 }
 
 struct WholeImage;
 
 #[async_trait::async_trait]
-impl Goal for WholeImage {
+impl Operation for WholeImage {
     type Output = Image;
     const FETCHES_CONTENT: bool = true;
 
-    async fn reach(puller: &Puller<'_>) -> Result<(Image, Vec<String>), Error> {
+    async fn run(puller: &Puller<'_>) -> Result<(Image, Vec<String>), Error> {
         puller.pull().await
     }
 }
@@ -100,11 +100,11 @@ impl Goal for WholeImage {
 struct DigestOnly;
 
 #[async_trait::async_trait]
-impl Goal for DigestOnly {
+impl Operation for DigestOnly {
     type Output = String;
     const FETCHES_CONTENT: bool = false;
 
-    async fn reach(puller: &Puller<'_>) -> Result<(String, Vec<String>), Error> {
+    async fn run(puller: &Puller<'_>) -> Result<(String, Vec<String>), Error> {
         let session = &puller.session;
         let name = puller.tag_or_digest();
         let failed = |error| puller.failed(FETCH_MANIFEST, error);
@@ -114,7 +114,7 @@ impl Goal for DigestOnly {
                 let bytes = session.document("manifests", name).await.map_err(failed)?;
                 // A web server may answer every path with its start page.
                 let checked = manifest::check_document(&bytes);
-                checked.map_err(|error| puller.pull.broken("read the manifest", error))?;
+                checked.map_err(|error| puller.pull.pull_error("read the manifest", error))?;
                 manifest::sha256(&bytes)
             }
         };
@@ -152,28 +152,28 @@ impl<'a> Pull<'a> {
     }
 
     /// Tries the mirrors of the registry, then the registry itself.
-    async fn try_sources<G: Goal>(self, answers: &mut Answers) -> Result<G::Output, Error> {
+    async fn try_sources<O: Operation>(self, answers: &mut Answers) -> Result<O::Output, Error> {
         let mut node = None;
         if let Some(files) = self.store.node_files.clone() {
             let registry = self.reference.registry().to_owned();
             let read = move |_: &ImageStore| NodeSettings::read(files, &registry);
             let settings = self.store.on_disk(read).await;
-            node = Some(settings.map_err(|error| self.broken("read the settings", error))?);
+            node = Some(settings.map_err(|error| self.pull_error("read the settings", error))?);
         }
         let node = node.as_ref();
         let pull = Pull { node, ..self };
         let is_divided = |route: &Route<'_>| route.can_resolve() != route.can_pull();
-        if pull.digest.is_some() || !G::FETCHES_CONTENT || !pull.routes().iter().any(is_divided) {
-            return pull.try_routes::<G>(answers).await;
+        if pull.digest.is_some() || !O::FETCHES_CONTENT || !pull.routes().iter().any(is_divided) {
+            return pull.try_routes::<O>(answers).await;
         }
         let digest = pull.try_routes::<DigestOnly>(answers).await?;
         let pinned = crate::parse(&format!("{}@{digest}", crate::repository(self.reference)))?;
         let digest = pinned.digest();
-        Pull { digest, ..pull }.try_routes::<G>(answers).await
+        Pull { digest, ..pull }.try_routes::<O>(answers).await
     }
 
     /// Tries the routes that may resolve the tag, or else serve the digest.
-    async fn try_routes<G: Goal>(&self, answers: &mut Answers) -> Result<G::Output, Error> {
+    async fn try_routes<O: Operation>(&self, answers: &mut Answers) -> Result<O::Output, Error> {
         let mut routes = self.routes();
         routes.retain(|route| match self.digest {
             Some(_) => route.can_pull(),
@@ -181,11 +181,11 @@ impl<'a> Pull<'a> {
         });
         let Some((last, mirrors)) = routes.split_last() else {
             let error = anyhow::anyhow!("the node's hosts.toml needs the capabilities pull and resolve");
-            return Err(self.broken("choose a host", error));
+            return Err(self.pull_error("choose a host", error));
         };
         let mut failures = Vec::new();
         for mirror in mirrors {
-            match self.try_route::<G>(mirror, answers).await {
+            match self.try_route::<O>(mirror, answers).await {
                 Ok(output) => return Ok(output),
                 Err(error) => {
                     let reason = format!("{:#}", anyhow::Error::new(error));
@@ -195,7 +195,7 @@ impl<'a> Pull<'a> {
             }
         }
         answers.is_outage = false;
-        self.try_route::<G>(last, answers).await.map_err(|error| {
+        self.try_route::<O>(last, answers).await.map_err(|error| {
             failures
                 .into_iter()
                 .rfold(error, |source, (mirror, reason)| Error::Mirror {
@@ -207,10 +207,14 @@ impl<'a> Pull<'a> {
     }
 
     /// Tries a route. A kind node tries the user's logins first if there are any, and then its own files.
-    async fn try_route<G: Goal>(&self, route: &Route<'_>, answers: &mut Answers) -> Result<G::Output, Error> {
+    async fn try_route<O: Operation>(
+        &self,
+        route: &Route<'_>,
+        answers: &mut Answers,
+    ) -> Result<O::Output, Error> {
         let Some(node) = self.node else {
             return self
-                .try_source::<G>(self.users_attempts(route).await?, answers)
+                .try_source::<O>(self.users_attempts(route).await?, answers)
                 .await;
         };
         let mut advice = String::new();
@@ -219,7 +223,7 @@ impl<'a> Pull<'a> {
             let tries = self.users_attempts(route).await?;
             advice.clone_from(&tries.advice);
             if tries.has_users_login {
-                match self.try_source::<G>(tries, answers).await {
+                match self.try_source::<O>(tries, answers).await {
                     Ok(output) => return Ok(output),
                     Err(error) => earlier = Some((error, answers.is_outage)),
                 }
@@ -227,7 +231,7 @@ impl<'a> Pull<'a> {
         }
         let mut tries = self.nodes_attempts(route, node).await?;
         tries.advice = advice;
-        match (self.try_source::<G>(tries, answers).await, earlier) {
+        match (self.try_source::<O>(tries, answers).await, earlier) {
             (Err(error), Some((first, was_outage))) => {
                 answers.is_outage &= was_outage;
                 let says_more = relevance(&error) > relevance(&first);
@@ -238,15 +242,15 @@ impl<'a> Pull<'a> {
     }
 
     /// Pulls from a mirror, or from the registry itself.
-    async fn try_source<G: Goal>(
+    async fn try_source<O: Operation>(
         &self,
         mut tries: SourceAttempts<'_>,
         answers: &mut Answers,
-    ) -> Result<G::Output, Error> {
+    ) -> Result<O::Output, Error> {
         let credentials = tries.credentials.iter();
         let offered = credentials.map(|(one, reader)| (tries.source.fingerprint(one), reader.clone()));
         let offered = Vec::from_iter(offered);
-        let mut result = self.try_endpoints::<G>(&mut tries).await;
+        let mut result = self.try_endpoints::<O>(&mut tries).await;
         answers.add(offered, tries.access, result.as_ref().err());
         if let Err(Error::Denied { reason, .. }) = &mut result {
             reason.push_str(&tries.advice);
@@ -255,10 +259,10 @@ impl<'a> Pull<'a> {
     }
 
     /// Tries each endpoint of a source. If all fail, the error is the most relevant one.
-    async fn try_endpoints<G: Goal>(&self, tries: &mut SourceAttempts<'_>) -> Result<G::Output, Error> {
+    async fn try_endpoints<O: Operation>(&self, tries: &mut SourceAttempts<'_>) -> Result<O::Output, Error> {
         let mut failure: Option<Error> = None;
         for endpoint in tries.endpoints.clone() {
-            match self.try_endpoint::<G>(&endpoint, tries).await {
+            match self.try_endpoint::<O>(&endpoint, tries).await {
                 Ok(output) => return Ok(output),
                 Err(error @ Error::Store { .. }) => return Err(error),
                 Err(error)
@@ -275,15 +279,15 @@ impl<'a> Pull<'a> {
     }
 
     /// Tries each set of credentials until one is accepted. If none is, the error is that of the first.
-    async fn try_endpoint<G: Goal>(
+    async fn try_endpoint<O: Operation>(
         &self,
         endpoint: &Endpoint,
         tries: &mut SourceAttempts<'_>,
-    ) -> Result<G::Output, Error> {
+    ) -> Result<O::Output, Error> {
         let access = &mut tries.access;
         let listeners = tries.listeners.clone();
         let http = Http::new(endpoint, tries.tls.clone(), tries.names.clone(), listeners).await;
-        let mut http = http.map_err(|error| self.broken("set up TLS", error))?;
+        let mut http = http.map_err(|error| self.pull_error("set up TLS", error))?;
         http.headers.clone_from(&tries.headers);
         let mut first = None;
         for (credentials, reader) in &tries.credentials {
@@ -300,7 +304,7 @@ impl<'a> Pull<'a> {
                 session,
                 reader: reader.as_ref(),
             };
-            let error = match G::reach(&puller).await {
+            let error = match O::run(&puller).await {
                 Ok((output, digests)) => {
                     let needed = if puller.is_open().await {
                         &Credentials::Anonymous
@@ -324,14 +328,14 @@ impl<'a> Pull<'a> {
             }
             first = first.or(Some(error));
         }
-        Err(first.unwrap_or_else(|| self.broken("log in", anyhow::anyhow!("no credentials to try"))))
+        Err(first.unwrap_or_else(|| self.pull_error("log in", anyhow::anyhow!("no credentials to try"))))
     }
 
     fn bad_address(&self, error: impl Into<anyhow::Error>) -> Error {
-        self.broken("read the registry's address", error)
+        self.pull_error("read the registry's address", error)
     }
 
-    fn broken(&self, operation: &str, source: impl Into<anyhow::Error>) -> Error {
+    fn pull_error(&self, operation: &str, source: impl Into<anyhow::Error>) -> Error {
         Error::Pull {
             reference: self.reference.whole(),
             operation: operation.to_owned(),
@@ -519,7 +523,7 @@ impl Puller<'_> {
         let mut search = Search::new();
         let mut digests = Vec::new();
         let mut name = tag_or_digest.to_owned();
-        let invalid = |error| self.pull.broken("read the manifest", error);
+        let invalid = |error| self.pull.pull_error("read the manifest", error);
         loop {
             let bytes = self.document("manifests", &name, granted.as_deref()).await;
             let bytes = bytes.map_err(|e| self.failed(FETCH_MANIFEST, e))?;
@@ -542,7 +546,7 @@ impl Puller<'_> {
         let bytes = bytes.map_err(|e| self.failed("fetch the config", e))?;
         manifest::verify(&bytes, digest)
             .and_then(|()| ImageConfig::parse(&bytes, manifest.layers.len()))
-            .map_err(|e| self.pull.broken("read the config", e))
+            .map_err(|e| self.pull.pull_error("read the config", e))
     }
 
     fn failed(&self, operation: &str, error: RequestError) -> Error {
@@ -559,7 +563,7 @@ impl Puller<'_> {
                 reference,
                 reason: format!("access denied with {:?}: {error}", self.session.credentials),
             },
-            _ => self.pull.broken(operation, error),
+            _ => self.pull.pull_error(operation, error),
         }
     }
 }

@@ -94,10 +94,14 @@ async fn a_grant_matches_only_the_credentials_that_the_registry_asked_for() {
         let serve = registry("one");
         let is_down = Arc::new(parking_lot::Mutex::new(false));
         let state = is_down.clone();
-        let server = Server::start(move |request| match *state.lock() {
-            true => Response::new(503, "").header("Retry-After", 0),
-            false if is_private && request.header("authorization").is_empty() => challenge(),
-            false => serve(request),
+        let server = Server::start(move |request| {
+            if *state.lock() {
+                Response::new(503, "").header("Retry-After", 0)
+            } else if is_private && request.header("authorization").is_empty() {
+                challenge()
+            } else {
+                serve(request)
+            }
         });
         let grant = answers(&store, &server, Some("right"))
             .await

@@ -163,11 +163,11 @@ impl<'a> Pull<'a> {
         let host = tries.source.host.clone();
         let (sharing, logins) = node_logins(self.store, &host, &scope).await;
         let registries = &self.store.inner.config.registries;
-        let mut of_node = registries.logins.lookup(&host, &scope);
+        let mut from_node = registries.logins.lookup(&host, &scope);
         tries.has_users_login =
-            !logins.credentials.is_empty() || (!of_node.is_empty() && !registries.are_logins_of_kind);
-        of_node.extend(logins.credentials);
-        tries.credentials = self.credentials(&[(&host, &scope)], of_node);
+            !logins.credentials.is_empty() || (!from_node.is_empty() && !registries.are_logins_of_kind);
+        from_node.extend(logins.credentials);
+        tries.credentials = self.credentials(&[(&host, &scope)], from_node);
         for problem in logins.problems {
             tries.advice += &format!("; cannot use the login in {problem}");
         }
@@ -211,24 +211,24 @@ impl<'a> Pull<'a> {
             // containerd gives the credentials for an image to each of its hosts.
             scopes.insert(0, (self.reference.registry(), self.reference.repository()));
         }
-        let of_kubelet = scopes
+        let from_kubelet = scopes
             .iter()
             .flat_map(|(host, scope)| node.logins.lookup(host, scope));
-        let mut of_node = Vec::from_iter(of_kubelet);
+        let mut from_node = Vec::from_iter(from_kubelet);
         let registries = &self.store.inner.config.registries;
         if registries.are_logins_of_kind {
-            of_node.extend(registries.logins.lookup(&name, &scope));
+            from_node.extend(registries.logins.lookup(&name, &scope));
         }
-        tries.credentials = self.credentials(&scopes, of_node);
+        tries.credentials = self.credentials(&scopes, from_node);
         tries.names = node.names.clone();
         tries.headers = host.headers.clone();
         let files = node.files.clone();
         let read = move |store: &ImageStore| -> anyhow::Result<_> {
-            let of_user = TlsFiles::find(&store.inner.config, &name, LoginSharing::Nothing);
-            Ok(of_user.for_node(host.read_tls(files)?, host.skips_verification == Some(true)))
+            let from_user = TlsFiles::find(&store.inner.config, &name, LoginSharing::Nothing);
+            Ok(from_user.for_node(host.read_tls(files)?, host.skips_verification == Some(true)))
         };
         let tls = self.store.on_disk(read).await;
-        tries.tls = tls.map_err(|error| self.broken("set up TLS", error))?;
+        tries.tls = tls.map_err(|error| self.pull_error("set up TLS", error))?;
         tries.source.certificate = tries.tls.certificate_of_node();
         Ok(tries)
     }
@@ -238,7 +238,7 @@ impl<'a> Pull<'a> {
     fn credentials(
         &self,
         scopes: &[(&str, &str)],
-        of_node: Vec<Credentials>,
+        from_node: Vec<Credentials>,
     ) -> Vec<(Credentials, Option<Reader>)> {
         let repository = crate::repository(self.reference);
         let mut all = Vec::new();
@@ -247,10 +247,10 @@ impl<'a> Pull<'a> {
             .flat_map(|(host, scope)| self.keyring.matching(host, scope))
         {
             let reader = Reader::new(&login.secret, &repository, &login.credentials);
-            let is_of_pod = !of_node.contains(&login.credentials);
-            all.push((login.credentials.clone(), is_of_pod.then_some(reader)));
+            let is_from_pod = !from_node.contains(&login.credentials);
+            all.push((login.credentials.clone(), is_from_pod.then_some(reader)));
         }
-        for login in of_node.into_iter().chain([Credentials::Anonymous]) {
+        for login in from_node.into_iter().chain([Credentials::Anonymous]) {
             all.push((login, None));
         }
         let mut distinct: Vec<(Credentials, Option<Reader>)> = Vec::new();

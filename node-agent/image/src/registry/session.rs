@@ -61,12 +61,13 @@ impl Session<'_> {
         if is_transient(response.status()) {
             return Err(RequestError::status(self.http, "the registry", response).await);
         }
+        if !response.status().is_success() {
+            return Ok(None);
+        }
         let digest = response.headers().get("Docker-Content-Digest");
         let digest = digest.and_then(|digest| digest.to_str().ok());
         let digest = digest.or(tag_or_digest.contains(':').then_some(tag_or_digest));
-        Ok(digest
-            .filter(|_| response.status().is_success())
-            .map(str::to_owned))
+        Ok(digest.map(str::to_owned))
     }
 
     /// Fetches a manifest or a small blob. `kind` is `manifests` or `blobs`.

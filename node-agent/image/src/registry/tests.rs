@@ -307,9 +307,12 @@ async fn a_redirect_target_and_a_mirror_never_get_the_registrys_credentials() {
 
 /// Redirects each request to itself once, and then answers like `next`.
 fn redirecting_once(mut next: impl FnMut(&Request) -> Response + Send + 'static) -> Server {
-    Server::start(move |request| match request.path.starts_with("/second") {
-        true => next(request),
-        false => Response::new(307, "").header("Location", format!("/second{}", request.path)),
+    Server::start(move |request| {
+        if request.path.starts_with("/second") {
+            next(request)
+        } else {
+            Response::new(307, "").header("Location", format!("/second{}", request.path))
+        }
     })
 }
 

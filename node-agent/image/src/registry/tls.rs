@@ -129,7 +129,7 @@ pub fn config(endpoint: &Endpoint, files: &TlsFiles) -> Result<ClientConfig> {
 
 /// Lists the files with an extension, directory by directory and by name within each.
 fn files(dirs: &[PathBuf], extension: &str) -> Vec<PathBuf> {
-    let of_dir = |dir: &PathBuf| {
+    let in_dir = |dir: &PathBuf| {
         // Docker's directories are often closed to users. Without its files, a registry is trusted less.
         let names = skiff_sys::file::names(dir).unwrap_or_else(|error| {
             if error.kind() != std::io::ErrorKind::NotFound {
@@ -142,7 +142,7 @@ fn files(dirs: &[PathBuf], extension: &str) -> Vec<PathBuf> {
         files.sort();
         files
     };
-    dirs.iter().flat_map(of_dir).collect()
+    dirs.iter().flat_map(in_dir).collect()
 }
 
 fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {

@@ -63,10 +63,10 @@ impl<R: BufRead> Reader<R> {
         let mut total = 0;
         let (extents, odd) = self.extents.as_chunks();
         for &[offset, length] in extents {
-            end = offset
-                .checked_add(length)
-                .filter(|_| offset >= end)
-                .ok_or_else(bad_map)?;
+            if offset < end {
+                return Err(bad_map());
+            }
+            end = offset.checked_add(length).ok_or_else(bad_map)?;
             total += length;
         }
         if !odd.is_empty() || end > self.size || total != self.stream.limit() {

@@ -168,7 +168,7 @@ fn describe(root: &Path) -> Vec<String> {
             let link = fs::read_link(&path).ok();
             lines.push(format!(
                 "{name:?} {:?} {content:?} {link:?}",
-                Attributes::of(&path).unwrap()
+                Attributes::read(&path).unwrap()
             ));
             pending.extend(metadata.is_dir().then_some(path));
         }

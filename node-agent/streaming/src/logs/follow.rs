@@ -17,7 +17,7 @@ pub struct Changes {
 
 impl Changes {
     /// Starts watching the directory of `path`. Blocks.
-    pub fn of(path: &Path) -> Self {
+    pub fn watch(path: &Path) -> Self {
         let inotify = watch(path.parent().unwrap_or(Path::new("/")))
             .inspect_err(|error| tracing::debug!(?path, %error, "polling a log, because inotify failed"))
             .ok();

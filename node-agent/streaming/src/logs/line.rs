@@ -36,7 +36,7 @@ impl<'a> Line<'a> {
     }
 
     /// Takes a line of a server or an agent. Its first word is a time, unless the line is part of a panic.
-    pub fn of_process(bytes: &'a [u8]) -> Self {
+    pub fn from_process_log(bytes: &'a [u8]) -> Self {
         let first = bytes.split(|b| *b == b' ').next().unwrap_or_default();
         let first = std::str::from_utf8(first).unwrap_or_default();
         Self {

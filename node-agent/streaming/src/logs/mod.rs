@@ -145,7 +145,10 @@ impl Output {
             sender,
             buffer: Vec::new(),
             left: options.limit,
-            lines_left: options.tail.filter(|_| !options.follow).unwrap_or(usize::MAX),
+            lines_left: match options.tail {
+                Some(lines) if !options.follow => lines,
+                _ => usize::MAX,
+            },
             is_line_over: true,
         }
     }
@@ -197,13 +200,13 @@ impl Reader {
             format,
         } = log;
         // The watch starts before the first read, so that one of the two sees a write in between.
-        let following = match stopped.filter(|_| options.follow) {
-            Some(stopped) => {
+        let following = match stopped {
+            Some(stopped) if options.follow => {
                 let path = path.clone();
-                let changes = tokio::task::spawn_blocking(move || Changes::of(&path));
+                let changes = tokio::task::spawn_blocking(move || Changes::watch(&path));
                 Some((changes.await?, stopped))
             }
-            None => None,
+            _ => None,
         };
         let mut files = Files {
             open: VecDeque::new(),
@@ -402,7 +405,7 @@ async fn copy_lines(
         }
         let line = match format {
             LogFormat::Container => Line::parse(&bytes),
-            LogFormat::Process(is_wanted) if is_wanted(&bytes) => Some(Line::of_process(&bytes)),
+            LogFormat::Process(is_wanted) if is_wanted(&bytes) => Some(Line::from_process_log(&bytes)),
             LogFormat::Process(_) => continue,
         };
         output.lines_left -= 1;

@@ -68,14 +68,13 @@ async fn serve(socket: Socket, protocol: Protocol, ports: &[u16], pod: &Pod) {
     drop(sender);
     let receive = async {
         while let Some(Ok(message)) = messages.next().await {
-            let Some((channel, bytes)) = websocket::unwrap(protocol, message) else {
-                continue;
-            };
-            let Some(input) = inputs.get(usize::from(channel / 2)).filter(|_| channel % 2 == 0) else {
-                continue;
-            };
-            // A port whose connection has ended takes no more.
-            let _ = input.send(bytes).await;
+            if let Some((channel, bytes)) = websocket::unwrap(protocol, message)
+                && channel % 2 == 0
+                && let Some(input) = inputs.get(usize::from(channel / 2))
+            {
+                // A port whose connection has ended takes no more.
+                let _ = input.send(bytes).await;
+            }
         }
     };
     let send = async {

@@ -166,7 +166,7 @@ impl Cgroup {
         if let Some(io) = resources.block_io_mut()
             && let Some(weight) = io.weight().filter(|weight| *weight > 0)
         {
-            self.weigh(weight)?;
+            self.set_io_weight(weight)?;
             io.set_weight(None);
         }
         if let Some(cpu) = resources.cpu_mut() {
@@ -215,7 +215,7 @@ impl Cgroup {
 
     /// Sets the v2 block I/O weight (`libcgroups` computes it with too few bits). Without BFQ the scale
     /// differs: 10 to 1000 maps to 1 to 10000.
-    fn weigh(&self, weight: u16) -> io::Result<()> {
+    fn set_io_weight(&self, weight: u16) -> io::Result<()> {
         match self.write("io.bfq.weight", &weight.to_string()) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 let wide = 1 + u64::from(weight.saturating_sub(10)) * 9999 / 990;

@@ -70,7 +70,7 @@ impl Tasks<'_> {
         let log = log.map(|path| Log::open(&path, log_max_bytes, log_files));
         let log = log.transpose()?;
         let seccomp = Filter::for_spec(&spec, self.node().map(|dir| dir.join("seccomp")).as_deref())?;
-        let domain = Domain::of(&spec);
+        let domain = Domain::from_spec(&spec);
         let keyring = container::keyring::unique_name(&id)?;
         let stdin = if stdin { Stdin::Pipe } else { Stdin::Null };
         let (stdio, ours) = streams(process, stdin, self.sandbox.users)?;

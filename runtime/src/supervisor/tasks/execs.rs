@@ -48,7 +48,7 @@ impl Tasks<'_> {
             die_with_parent: true,
             keyring: Some(task.keyring.clone()),
             preserve_fds: 0,
-            groups: container::Groups::of(&task.annotations),
+            groups: container::Groups::from_annotations(&task.annotations),
             agent: None,
         })?;
         // An exec has no state in which to keep notes; its deviations show in its behaviour.

@@ -310,14 +310,14 @@ impl<'a> Tasks<'a> {
     }
 }
 
-fn change_limits(cgroup: Option<&Cgroup>, of: &str, resources: serde_json::Value) -> io::Result<()> {
+fn change_limits(cgroup: Option<&Cgroup>, owner: &str, resources: serde_json::Value) -> io::Result<()> {
     let resources: LinuxResources =
         serde_json::from_value(resources).context(|| "read the resources".into())?;
     match cgroup {
         Some(cgroup) => cgroup.apply(&resources, None).map(drop),
         None => Err(io::Error::new(
             io::ErrorKind::Unsupported,
-            format!("{of} has no cgroup"),
+            format!("{owner} has no cgroup"),
         )),
     }
 }

@@ -129,11 +129,12 @@ struct Uncounted;
 // block is in its page map.
 unsafe impl GlobalAlloc for Uncounted {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        match is_for_mimalloc(layout.size(), layout.align()) {
+        if is_for_mimalloc(layout.size(), layout.align()) {
             // SAFETY: the size is at most `MI_SMALL_SIZE_MAX`.
-            true => unsafe { mi::mi_malloc_small(layout.size()).cast() },
+            unsafe { mi::mi_malloc_small(layout.size()).cast() }
+        } else {
             // SAFETY: the caller guarantees a size other than zero.
-            false => unsafe { System.alloc(layout) },
+            unsafe { System.alloc(layout) }
         }
     }
 
@@ -143,11 +144,12 @@ unsafe impl GlobalAlloc for Uncounted {
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        match is_from_mimalloc(block, layout) {
+        if is_from_mimalloc(block, layout) {
             // SAFETY: the caller guarantees that the block is live, and mimalloc made it.
-            true => unsafe { mi::mi_free(block.cast()) },
+            unsafe { mi::mi_free(block.cast()) }
+        } else {
             // SAFETY: the caller guarantees that the block is live with this layout, and `System` made it.
-            false => unsafe { System.dealloc(block, layout) },
+            unsafe { System.dealloc(block, layout) }
         }
     }
 

@@ -30,12 +30,12 @@ type Open = dyn Fn(&Path) -> io::Result<OwnedFd> + Send + Sync;
 pub struct NodeFiles(Arc<Open>);
 
 /// A file of the node that has been found, but not opened for reading.
-struct Found {
+struct FileHandle {
     handle: File,
     kind: fs::FileType,
 }
 
-impl Found {
+impl FileHandle {
     /// Returns a path that leads to this very file.
     fn path(&self) -> PathBuf {
         format!("/proc/self/fd/{}", self.handle.as_raw_fd()).into()
@@ -69,14 +69,14 @@ impl NodeFiles {
     }
 
     /// Applies `read` to the file at `path`, if there is one.
-    fn with<T>(&self, path: &Path, read: impl FnOnce(Found) -> Result<T>) -> Result<Option<T>> {
+    fn with<T>(&self, path: &Path, read: impl FnOnce(FileHandle) -> Result<T>) -> Result<Option<T>> {
         let handle = match (self.0)(path) {
             Ok(handle) => File::from(handle),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error).context(named(path)),
         };
         let kind = handle.metadata().with_context(|| named(path))?.file_type();
-        let read = read(Found { handle, kind });
+        let read = read(FileHandle { handle, kind });
         read.map(Some).with_context(|| named(path))
     }
 
@@ -86,7 +86,7 @@ impl NodeFiles {
 
     /// Reads a text file. A missing one is empty.
     pub(super) fn text(&self, path: &Path) -> Result<String> {
-        let read = |found: Found| Ok(text_file::read(&found.regular()?, MAX_FILE_BYTES)?);
+        let read = |found: FileHandle| Ok(text_file::read(&found.regular()?, MAX_FILE_BYTES)?);
         Ok(self.with(path, read)?.unwrap_or_default())
     }
 
@@ -98,7 +98,7 @@ impl NodeFiles {
 
     /// Returns the paths in a directory, in order. A missing directory is empty.
     pub(super) fn list(&self, dir: &Path) -> Result<Vec<PathBuf>> {
-        let list = |found: Found| {
+        let list = |found: FileHandle| {
             let mut paths = Vec::new();
             for entry in fs::read_dir(found.path())? {
                 ensure!(paths.len() < MAX_ENTRIES, "it has over {MAX_ENTRIES} entries");
@@ -129,9 +129,10 @@ impl NodeFiles {
                     let bytes = found.bytes()?;
                     total_bytes += bytes.len();
                     // The trust store may also have keys and notes.
-                    authorities.extend(match is_local {
-                        true => tls::certificates(&bytes)?,
-                        false => tls::any_certificates(&bytes)?,
+                    authorities.extend(if is_local {
+                        tls::certificates(&bytes)?
+                    } else {
+                        tls::any_certificates(&bytes)?
                     });
                 }
                 ensure!(

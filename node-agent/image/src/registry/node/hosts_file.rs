@@ -118,10 +118,7 @@ pub fn parse(text: &str, dir: &Path) -> Result<(Vec<Host>, Host)> {
         let host = table.to_host(Some(address.get_ref()), dir);
         hosts.push(host.with_context(|| format!("the host in line {}", line(address.span().start)))?);
     }
-    let address = match top.server.as_str() {
-        "" => None,
-        address => Some(address),
-    };
+    let address = Some(top.server.as_str()).filter(|address| !address.is_empty());
     Ok((hosts, top.to_host(address, dir).context("the server")?))
 }
 
@@ -155,10 +152,8 @@ impl Table {
 
     fn root(&self, address: &str) -> Result<Url> {
         Location::parse(address)?;
-        let mut url = match address.contains("://") {
-            true => Url::parse(address)?,
-            false => Url::parse(&format!("https://{address}"))?,
-        };
+        let default_scheme = if address.contains("://") { "" } else { "https://" };
+        let mut url = Url::parse(&format!("{default_scheme}{address}"))?;
         let mut parts = Vec::from_iter(url.path().split('/').filter(|part| !part.is_empty()));
         if !self.override_path && parts.last() != Some(&"v2") {
             parts.push("v2");

@@ -37,7 +37,7 @@ impl ImageStore {
     }
 
     /// Waits until a pull of `reference` may begin. The pull holds the result to its end.
-    pub(crate) async fn pull_turn(&self, reference: &str) -> impl Send + use<> {
+    pub(crate) async fn lock_pull(&self, reference: &str) -> impl Send + use<> {
         // This lock comes first, so that many pods with one image take one slot.
         let own = self.lock(&format!("{reference} for {}", self.namespace)).await;
         let slot = self.inner.pulls.acquire(&self.namespace).await;
@@ -47,7 +47,7 @@ impl ImageStore {
 
     /// Waits until a layer may be fetched from `source`. Downloads of other namespaces from other sources
     /// count until `deadline`.
-    pub(crate) async fn layer_turn(
+    pub(crate) async fn lock_layer(
         &self,
         diff_id: &str,
         source: &str,
@@ -69,13 +69,13 @@ impl ImageStore {
             sleep_until(deadline).await;
             self.inner.decoders.queued(diff_id).await;
         };
-        let of_source = tokio::select! {
+        let source_lock = tokio::select! {
             lock = trusted_lock(format!("{diff_id} from {source}")) => Some(lock),
             () = holder_is_queued => None,
         };
         let first = timeout_at(deadline, self.lock(diff_id)).await;
         let in_file = self.lock_in_file(self.layer_dir(diff_id), deadline).await;
-        (own, of_source, first.ok(), in_file)
+        (own, source_lock, first.ok(), in_file)
     }
 
     /// Takes a lock of this process.

@@ -14,8 +14,8 @@ use crate::{
     Config, Credentials, ImageStore,
     decoders::DECODERS,
     manifest::sha256,
+    pull_locks::PULLS,
     testing::{self, Blobs, NEIGHBOUR_TIMEOUT, entry, layer},
-    turns::PULLS,
 };
 
 /// The time limit of a pull, which is less than the silence after which a download fails.
