@@ -62,3 +62,90 @@ fn go_prefers_a_long_name_and_gnu_tar_a_pax_path() {
     let paths = DIALECTS.map(|dialect| entries(&bytes, dialect).unwrap().remove(0).path);
     assert_eq!(paths, [long.as_bytes(), b"pax"]);
 }
+
+/// Returns one header block with its padded content. `edit` may change any field.
+fn block(kind: EntryType, content: &[u8], edit: impl FnOnce(&mut Header)) -> Vec<u8> {
+    let mut header = Header::new_gnu();
+    header.set_path("a").unwrap();
+    header.set_entry_type(kind);
+    header.set_size(content.len() as u64);
+    edit(&mut header);
+    header.set_cksum();
+    let mut bytes = [header.as_bytes(), content].concat();
+    bytes.resize(bytes.len().next_multiple_of(512), 0);
+    bytes
+}
+
+/// Returns an archive of pax headers with these contents, and then one file with four bytes.
+fn with_pax(contents: &[&[u8]]) -> Vec<u8> {
+    let headers = contents
+        .iter()
+        .map(|content| block(EntryType::XHeader, content, |_| {}));
+    let mut blocks = Vec::from_iter(headers);
+    blocks.extend([block(EntryType::Regular, b"data", |_| {}), vec![0; 1024]]);
+    blocks.concat()
+}
+
+/// Returns a sparse file of format 1.0 whose stored size is only in a pax record, as for over 8 GiB.
+fn sparse_with_pax_size() -> Vec<u8> {
+    let records = b"22 GNU.sparse.major=1\n22 GNU.sparse.minor=0\n25 GNU.sparse.realsize=9\n12 size=516\n";
+    let mut content = b"1\n5\n4\n".to_vec();
+    content.resize(512, 0);
+    content.extend(b"data");
+    let file = block(EntryType::Regular, &content, |header| header.set_size(0));
+    [block(EntryType::XHeader, records, |_| {}), file, vec![0; 1024]].concat()
+}
+
+#[test]
+fn the_name_of_an_attribute_need_not_be_utf8() {
+    for dialect in DIALECTS {
+        let found = entries(&with_pax(&[b"25 SCHILY.xattr.user.\xff=x\n"]), dialect).unwrap();
+        let attributes = Vec::from_iter(found[0].records.below("SCHILY.xattr."));
+        assert_eq!(attributes, [(&b"user.\xff"[..], &b"x"[..])]);
+    }
+}
+
+#[test]
+fn a_pax_size_includes_the_map_of_a_sparse_file() {
+    for dialect in DIALECTS {
+        let bytes = sparse_with_pax_size();
+        let mut reader = Reader::new(&bytes[..], dialect);
+        let mut file = tempfile::tempfile().unwrap();
+        reader.next_entry().unwrap().unwrap();
+        reader.copy_content(&mut file).unwrap();
+        file.rewind().unwrap();
+        assert_eq!(io::read_to_string(file).unwrap(), "\0\0\0\0\0data");
+        assert!(reader.next_entry().unwrap().is_none());
+    }
+}
+
+#[test]
+fn a_record_without_a_length_is_refused_and_does_not_hide_the_later_ones() {
+    for dialect in DIALECTS {
+        assert!(entries(&with_pax(&[b"x comment=\n10 path=b\n"]), dialect).is_err());
+    }
+}
+
+#[test]
+fn an_empty_pax_path_leaves_the_path_of_the_header() {
+    for dialect in DIALECTS {
+        assert_eq!(
+            entries(&with_pax(&[b"8 path=\n"]), dialect).unwrap()[0].path,
+            b"a"
+        );
+    }
+}
+
+#[test]
+fn only_a_layer_may_repeat_a_pax_header() {
+    let bytes = with_pax(&[b"10 path=b\n", b"10 path=c\n"]);
+    assert_eq!(entries(&bytes, Dialect::Layer).unwrap()[0].path, b"c");
+    assert!(entries(&bytes, Dialect::Volume).is_err());
+}
+
+#[test]
+fn one_block_of_zeros_ends_a_layer_and_is_damage_in_a_volume() {
+    let bytes = [vec![0; 512], with_pax(&[])].concat();
+    assert!(entries(&bytes, Dialect::Layer).unwrap().is_empty());
+    assert!(entries(&bytes, Dialect::Volume).is_err());
+}
