@@ -22,7 +22,6 @@ mod container;
 mod context;
 mod debounce;
 mod discard;
-mod earlier_releases;
 mod env;
 mod etc;
 pub mod exec;

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use crate::{context::Context, earlier_releases, exec, handle::Handle, probe};
+use crate::{context::Context, exec, handle::Handle, probe};
 
 /// The least time between the stop signal and SIGKILL, if a hook or other containers have delayed the signal.
 /// Source: the kubelet's `minimumGracePeriodInSeconds`.
@@ -64,7 +64,7 @@ pub(crate) struct Stop {
 /// of the grace period.
 pub(crate) async fn stop(context: Arc<Context>, pod: Arc<Pod>, handle: Arc<Handle>, stop: Stop) {
     if stop.grace_s == 0 {
-        return kill(&handle, &stop.id, &stop.exited).await;
+        return kill(&handle, &stop.id).await;
     }
     let grace = seconds(stop.grace_s, 1);
     let deadline = Instant::now() + grace;
@@ -126,7 +126,7 @@ pub(crate) async fn stop(context: Arc<Context>, pod: Arc<Pod>, handle: Arc<Handl
         () = stop.exited.cancelled() => return,
         () = tokio::time::sleep_until(last) => {}
     }
-    kill(&handle, &stop.id, &stop.exited).await;
+    kill(&handle, &stop.id).await;
 }
 
 /// Converts a number of seconds from a pod's spec, or returns `if_negative` seconds. The result is capped at
@@ -135,8 +135,8 @@ fn seconds(count: i64, if_negative: u64) -> Duration {
     Duration::from_secs(u64::try_from(count.min(u32::MAX.into())).unwrap_or(if_negative))
 }
 
-/// Sends SIGKILL and waits for the exit.
-pub(crate) async fn kill(handle: &Arc<Handle>, id: &str, exited: &CancellationToken) {
+/// Sends SIGKILL to all processes of an instance.
+pub(crate) async fn kill(handle: &Arc<Handle>, id: &str) {
     let container = id.to_owned();
     let killed = handle.call(move |supervisor| supervisor.kill(&container, nix::libc::SIGKILL, true));
     match killed.await {
@@ -145,7 +145,6 @@ pub(crate) async fn kill(handle: &Arc<Handle>, id: &str, exited: &CancellationTo
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
         Err(error) => warn!(%error, "failed to kill a container"),
     }
-    earlier_releases::await_exit(handle, id, exited).await;
 }
 
 /// Parses a signal such as `SIGTERM`, `TERM`, `15` or `SIGRTMIN+3`.

@@ -116,7 +116,7 @@ pub fn pid(pod_dir: &Path) -> io::Result<Option<u32>> {
 
 /// Kills the supervisor with this run directory, and so its containers, and waits for its exit. Does nothing
 /// if it has exited.
-pub(crate) fn kill(dir: &Path, supervisor: u32) -> io::Result<()> {
+fn kill(dir: &Path, supervisor: u32) -> io::Result<()> {
     let number = i32::try_from(supervisor).ok().and_then(Pid::from_raw);
     let pidfd = pidfd_open(number.ok_or(ErrorKind::InvalidInput)?, PidfdFlags::empty());
     // Only a check after opening proves that the PID was not reused.

@@ -28,7 +28,6 @@ struct Grant {
     namespace: RawFd,
     dns: Ipv4Addr,
     domain: String,
-    /// The file that has the search domains. The agent of an earlier release names none.
-    #[serde(default)]
+    /// The file that has the search domains.
     resolv_conf: crate::ResolvConf,
 }

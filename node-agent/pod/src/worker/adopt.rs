@@ -12,7 +12,7 @@ use super::Worker;
 use crate::{
     admit, confine,
     container::user,
-    earlier_releases, exec,
+    exec,
     model::{self, Image, Sandbox, State},
     quiesce, restore,
 };
@@ -58,7 +58,6 @@ impl Worker {
             };
             self.attach_sandbox(handle);
             for (name, attempt) in self.view.adopt(&self.pod) {
-                earlier_releases::link_adopted_log(&self.dirs, pod::uid(&self.pod), &name, attempt);
                 self.recover_user(&name, attempt).await;
                 self.exits.insert(name.clone(), CancellationToken::new());
                 self.kill_if_exceeded(&name);

@@ -68,10 +68,10 @@ impl Worker {
         let instance = self.view.containers.get(name);
         if let Some(instance) = instance.filter(|instance| instance.memory_check == MemoryCheck::Exceeded)
             && let Some(handle) = self.handle.clone()
-            && let Some(exited) = self.exits.get(name).cloned()
+            && self.exits.contains_key(name)
         {
             let id = model::instance_id(name, instance.attempt);
-            let kill = async move { lifecycle::kill(&handle, &id, &exited).await };
+            let kill = async move { lifecycle::kill(&handle, &id).await };
             tokio::spawn(kill.in_current_span());
         }
     }
