@@ -5,10 +5,10 @@ use std::{collections::HashMap, io, os::fd::OwnedFd, sync::Arc};
 use parking_lot::Mutex;
 use skiff_runtime::supervisor::{self, ContainerState, Event, Exec, Exit, Streams};
 use skiff_tasks::offload::Lane;
-use tokio::sync::{OwnedMutexGuard, oneshot};
+use tokio::sync::{OwnedMutexGuard, mpsc, oneshot};
 use tracing::{Instrument as _, warn};
 
-use crate::discard::Discarder;
+use crate::{discard::Discarder, message::Msg};
 
 /// The number of later execs after which an exit without a caller, such as that of a quiesce hook, is
 /// forgotten.
@@ -29,14 +29,6 @@ pub struct Handle {
     pub(crate) discarder: Discarder,
 }
 
-/// An event of a supervisor that concerns the pod's worker.
-pub(crate) enum Notice {
-    /// A container's process has exited.
-    Exited(ContainerState),
-    /// The supervisor with this PID has exited.
-    Gone(u32),
-}
-
 /// The exit of an exec, which may arrive before or after its caller waits for it.
 #[derive(Debug)]
 enum ExecExit {
@@ -45,11 +37,8 @@ enum ExecExit {
 }
 
 impl Handle {
-    /// Wraps a supervisor and starts reading its events. Notices go to `listener` until that returns false.
-    pub(crate) fn new(
-        pod: supervisor::Pod,
-        listener: impl Fn(Notice) -> bool + Send + 'static,
-    ) -> io::Result<Arc<Self>> {
+    /// Wraps a supervisor and starts reading its events. Exits go to `worker` until that is closed.
+    pub(crate) fn new(pod: supervisor::Pod, worker: mpsc::UnboundedSender<Msg>) -> io::Result<Arc<Self>> {
         let events = skiff_tasks::watch_readable(pod.events()?)?;
         let handle = Arc::new(Self {
             pod,
@@ -72,7 +61,7 @@ impl Handle {
                 loop {
                     match handle.pod.next_event() {
                         Ok(Some(Event::Exited(state))) => {
-                            if !listener(Notice::Exited(state)) {
+                            if worker.send(Msg::Exited(state)).is_err() {
                                 return;
                             }
                         }
@@ -85,7 +74,7 @@ impl Handle {
                             // The callers that wait for an exec are woken, because the supervisor will report
                             // no more exits.
                             handle.execs.lock().clear();
-                            listener(Notice::Gone(handle.pid()));
+                            let _ = worker.send(Msg::SupervisorGone(handle.pid()));
                             return;
                         }
                     }

@@ -149,12 +149,12 @@ impl Pods {
         let mut found: Vec<_> = pods
             .values()
             .filter(|running| {
-                let object = running.state.pod.read();
+                let object = running.state.pod.borrow();
                 namespace(&object) == ns && name(&object) == pod
             })
             .collect();
         found.sort_by_key(|running| {
-            let object = running.state.pod.read();
+            let object = running.state.pod.borrow();
             object.metadata.creation_timestamp.as_ref().map(|time| time.0)
         });
         found.last().map(|running| Arc::clone(&running.state))
@@ -183,7 +183,7 @@ impl Pods {
         self.pods
             .read()
             .values()
-            .map(|running| Arc::clone(&running.state.pod.read()))
+            .map(|running| Arc::clone(&running.state.pod.borrow()))
             .collect()
     }
 

@@ -7,12 +7,11 @@ use skiff_image_pull::{PullFailure, Source};
 use skiff_pod_network::PodAddress;
 use skiff_runtime::supervisor::ContainerState;
 use skiff_volume::{self as volume, Mounted};
-use tokio::sync::mpsc;
 
 use crate::{
     cgroup_update::ResizeError,
     container,
-    handle::{Handle, Notice},
+    handle::Handle,
     lifecycle::HookError,
     memory_limit::{Excess, Limits},
     probe,
@@ -52,20 +51,8 @@ pub(crate) enum Msg {
     Evicted(crate::failure::Failure),
     /// The host is shutting down.
     NodeShutdown,
-    /// The worker has changed the view itself.
+    /// The worker has changed the view itself, or a timer has fired.
     Replan,
     /// The sandbox and volumes have been torn down.
     TornDown,
-}
-
-/// Returns a listener for [`Handle::new`] that passes a supervisor's notices to a worker.
-pub(crate) fn forward(worker: &mpsc::UnboundedSender<Msg>) -> impl Fn(Notice) -> bool + Send + use<> {
-    let worker = worker.clone();
-    move |notice| {
-        let message = match notice {
-            Notice::Exited(state) => Msg::Exited(state),
-            Notice::Gone(pid) => Msg::SupervisorGone(pid),
-        };
-        worker.send(message).is_ok()
-    }
 }

@@ -54,7 +54,9 @@ async fn stop_all(dirs: &PodDirs, saved: &SavedPod, deadline: Instant) -> io::Re
         crate::quiesce::recover(&dir);
         supervisor::Pod::adopt(&dir)
     };
-    let handle = Handle::new(on_path(&dirs.run, adopt).await?, |_| true)?;
+    // The receiver is kept, because the handle reports the exits of hooks only while it is open.
+    let (sender, _exits) = tokio::sync::mpsc::unbounded_channel();
+    let handle = Handle::new(on_path(&dirs.run, adopt).await?, sender)?;
     let namespace = skiff_pod_spec::pod::namespace(&saved.pod);
     for kinds in [&[Kind::Init, Kind::Main][..], &[Kind::Sidecar][..]] {
         let round = stops(saved, kinds);

@@ -18,7 +18,7 @@ use tracing::warn;
 
 use crate::{
     handle::Handle,
-    message::{self, Msg},
+    message::Msg,
     model::{self, Ended, MemoryCheck, State, View},
     supervisors,
 };
@@ -95,7 +95,7 @@ async fn adopt(
         });
         let taken = adopted
             .await
-            .and_then(|(pod, listed)| Ok((Handle::new(pod, message::forward(sender))?, listed)));
+            .and_then(|(pod, listed)| Ok((Handle::new(pod, sender.clone())?, listed)));
         match taken {
             Ok(taken) => return Some(taken),
             Err(error) => {

@@ -10,13 +10,15 @@ use skiff_runtime::supervisor;
 use skiff_support::{Backoff, chain};
 use skiff_tasks::offload::{blocking, on_path};
 use skiff_volume as volume;
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use crate::{
     cgroup, cleanup,
     context::{Context, USE_A_ROOT_NODE},
-    handle::{Handle, Notice},
+    handle::Handle,
+    message::Msg,
     redirect, runtime_class, supervisors, sysctls, users,
 };
 
@@ -52,13 +54,13 @@ pub(crate) enum SandboxError {
     WriteEtc { dir: PathBuf, source: io::Error },
 }
 
-/// Starts the supervisor and attaches the sandbox. The supervisor's notices go to `listener`. `leaving` is
+/// Starts the supervisor and attaches the sandbox. The supervisor's events go to `worker`. `leaving` is
 /// cancelled when the sandbox is no longer needed.
 pub(crate) async fn create(
     context: &Arc<Context>,
     pod: &Arc<Pod>,
     leaving: &CancellationToken,
-    listener: impl Fn(Notice) -> bool + Send + 'static,
+    worker: mpsc::UnboundedSender<Msg>,
 ) -> Result<(Arc<Handle>, Option<PodAddress>), SandboxError> {
     let caught_up = context.node.events.catch_up(pod::namespace(pod));
     tokio::select! {
@@ -128,7 +130,7 @@ pub(crate) async fn create(
     .await
     .map_err(|error| start_error(error, pod, context.config.rootless))?;
     context.devices.note_new_sandbox(uid(pod));
-    let handle = Handle::new(supervisor, listener).map_err(SandboxError::WatchSupervisor)?;
+    let handle = Handle::new(supervisor, worker).map_err(SandboxError::WatchSupervisor)?;
     match attach(context, pod, &handle, None, leaving).await {
         Ok(ip) => Ok((handle, ip)),
         Err(error) => {

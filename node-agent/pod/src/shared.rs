@@ -11,27 +11,25 @@ use crate::{handle::Handle, message::Msg, model::View, probe::metrics::ProbeMetr
 /// The state that a pod's worker publishes.
 #[derive(Debug)]
 pub struct PodState {
-    pub(crate) pod: RwLock<Arc<Pod>>,
-    pub(crate) view: RwLock<View>,
+    pub(crate) pod: watch::Sender<Arc<Pod>>,
+    pub(crate) view: watch::Sender<View>,
     pub(crate) handle: RwLock<Option<Arc<Handle>>>,
     pub(crate) probes: ProbeMetrics,
     /// Shared by probe attempts and container starts, and exclusive during a pause.
     pub(crate) activity: Arc<tokio::sync::RwLock<()>>,
     /// Locked during a pause, and afterwards for as long as the pause took.
     pub(crate) rest: Arc<tokio::sync::Mutex<()>>,
-    /// Counts changes of the view, and the API showing that the pod has ended.
-    pub(crate) changed: watch::Sender<u64>,
 }
 
 impl PodState {
     /// Returns the pod as the API has it.
     pub fn pod(&self) -> Arc<Pod> {
-        Arc::clone(&self.pod.read())
+        Arc::clone(&self.pod.borrow())
     }
 
     /// Returns the pod as this node sees it.
     pub fn view(&self) -> View {
-        self.view.read().clone()
+        self.view.borrow().clone()
     }
 
     /// Returns the pod's supervisor, while it has a sandbox.
@@ -41,17 +39,16 @@ impl PodState {
 
     /// Waits until the view meets `condition`.
     pub async fn wait_for(&self, condition: impl Fn(&View) -> bool) {
-        let _ = self
-            .changed
-            .subscribe()
-            .wait_for(|_| condition(&self.view.read()))
-            .await;
+        let _ = self.view.subscribe().wait_for(condition).await;
     }
 
     /// Waits until the API shows that the pod has ended.
     pub async fn end_reported(&self) {
-        let is_reported = |_: &u64| skiff_pod_spec::pod::ended(&self.pod.read()).is_some();
-        let _ = self.changed.subscribe().wait_for(is_reported).await;
+        let _ = self
+            .pod
+            .subscribe()
+            .wait_for(|pod| skiff_pod_spec::pod::ended(pod).is_some())
+            .await;
     }
 
     /// Waits until this attempt of a container no longer runs.

@@ -17,7 +17,7 @@ use k8s_openapi::{
 use skiff_pod_spec::pod;
 use skiff_protocol::{events::Severity, messages::FailedProbe};
 use skiff_support::chain;
-use tokio::task::AbortHandle;
+use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
 pub use self::connect::refused;
@@ -72,8 +72,12 @@ pub(crate) struct Target {
 const MAX_OUTPUT_BYTES: usize = 10 << 10;
 
 /// Starts one probe of a container, if the container has it. `kind` is `startup`, `liveness` or `readiness`.
-/// The probe ends when it is aborted.
-pub(crate) fn start(target: &Target, probe: Option<&Probe>, kind: &'static str) -> Option<AbortHandle> {
+/// The probe ends when the result is dropped.
+pub(crate) fn start(
+    target: &Target,
+    probe: Option<&Probe>,
+    kind: &'static str,
+) -> Option<AbortOnDropHandle<()>> {
     let probe = probe?.clone();
     let target = target.clone();
     let span = tracing::info_span!("probe", container = target.container.name);
@@ -84,7 +88,7 @@ pub(crate) fn start(target: &Target, probe: Option<&Probe>, kind: &'static str) 
         }
         watch(&target, &probe, kind).await;
     };
-    Some(tokio::spawn(task.instrument(span)).abort_handle())
+    Some(AbortOnDropHandle::new(tokio::spawn(task.instrument(span))))
 }
 
 /// Probes until the startup probe succeeds or the worker is gone.

@@ -53,7 +53,7 @@ impl Pods {
     /// Checks that these pods support a method, without pausing them.
     pub fn can_quiesce(&self, pod_uids: &[String], method: Quiesce) -> Result<(), QuiesceError> {
         self.targets(pod_uids)?.iter().try_for_each(|target| {
-            let view = target.state.view.read();
+            let view = target.state.view.borrow();
             let is_running = view.containers.values().any(|one| one.state.is_alive());
             drop(view);
             let checked = match method {
@@ -108,7 +108,7 @@ impl Pods {
     /// Waits while a pod's sandbox is being removed. Such a pod cannot be paused, and afterwards needs no
     /// pause. This polls, because the worker of a deleted pod ends without publishing its last state.
     async fn outwait_removal(&self, uid: &str) {
-        let is_removing = |state: Arc<PodState>| matches!(state.view.read().sandbox, Sandbox::Removing);
+        let is_removing = |state: Arc<PodState>| matches!(state.view.borrow().sandbox, Sandbox::Removing);
         while self.state(uid).is_some_and(is_removing) {
             sleep(REMOVAL_POLL_INTERVAL).await;
         }
@@ -192,7 +192,7 @@ impl Target {
             method: Method::Idle,
         };
         let handle = match self.state.supervisor() {
-            Some(handle) if !is_stopping(&self.state.view.read()) => handle,
+            Some(handle) if !is_stopping(&self.state.view.borrow()) => handle,
             None if !crate::supervisors::may_have_processes(&self.dirs.run) => return Ok(turn),
             _ => return Err(Cause::Changing),
         };

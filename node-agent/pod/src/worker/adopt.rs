@@ -8,7 +8,7 @@ use skiff_protocol::events::Severity;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-use super::Worker;
+use super::{ContainerTasks, Worker};
 use crate::{
     admit, confine,
     container::user,
@@ -48,7 +48,6 @@ impl Worker {
         }
         if let Some(handle) = restored.handle {
             info!("adopted a running pod");
-            self.handle = Some(Arc::clone(&handle));
             *self.shared.handle.write() = Some(Arc::clone(&handle));
             // Attaching again gives the same address; meanwhile the pod keeps what it has.
             self.view.sandbox = match self.view.ip {
@@ -59,7 +58,7 @@ impl Worker {
             self.attach_sandbox(handle);
             for (name, attempt) in self.view.adopt(&self.pod) {
                 self.recover_user(&name, attempt).await;
-                self.exits.insert(name.clone(), CancellationToken::new());
+                self.tasks_mut(&name).exited = Some(CancellationToken::new());
                 self.kill_if_exceeded(&name);
                 self.unprobed.push((name, attempt));
             }
@@ -109,18 +108,10 @@ impl Worker {
             let text = "Pod sandbox changed, it will be killed and re-created.";
             self.event(None, Severity::Normal, "SandboxChanged", text);
         }
-        let uid = pod::uid(&self.pod).to_owned();
-        let names: Vec<String> = self.view.containers.keys().cloned().collect();
-        for name in names {
-            self.end_tasks(&name);
-            if let Some(exits) = self.exits.remove(&name) {
-                exits.cancel();
-            }
-            let Some(instance) = self.view.containers.get_mut(&name) else {
-                continue;
-            };
+        self.tasks.values_mut().for_each(ContainerTasks::end_instance);
+        for (name, instance) in &mut self.view.containers {
             if instance.state.is_alive() {
-                let id = model::container_id(&uid, &name, instance.attempt);
+                let id = model::container_id(pod::uid(&self.pod), name, instance.attempt);
                 instance.state = State::Exited(restore::lost(instance.state.started_at(), id));
                 instance.image = Image::Unknown;
                 instance.ready = false;
@@ -128,7 +119,6 @@ impl Worker {
             }
         }
         self.view.start_over(&self.pod);
-        self.handle = None;
         *self.shared.handle.write() = None;
         self.view.sandbox = sandbox;
         self.view.ip = None;

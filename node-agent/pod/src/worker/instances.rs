@@ -9,10 +9,10 @@ use skiff_protocol::{events::Severity, messages::PullBackOff};
 use skiff_runtime::supervisor::ContainerState;
 use skiff_support::chain;
 use skiff_tasks::offload::in_place;
-use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, debug, info, warn};
 
-use super::{Worker, container_name, hold};
+use super::{Task, Worker, hold};
 use crate::{
     cgroup_update, container, lifecycle,
     message::Msg,
@@ -79,16 +79,18 @@ impl Worker {
             Msg::Image(name, container.image, result)
         });
         // Replacing the task ends the pull of an image that the container no longer has.
-        self.pulls.insert(key, AbortOnDropHandle::new(task));
+        self.tasks_mut(&key).pull = Some(Task::new(task));
     }
 
     pub(super) fn start_container(&mut self, name: String) {
-        let (Some(mut container), Some(handle), Some(mounted)) =
-            (self.container(&name), self.handle.clone(), self.mounted.clone())
-        else {
+        let (Some(mut container), Some(handle), Some(mounted)) = (
+            self.container(&name),
+            self.shared.supervisor(),
+            self.mounted.clone(),
+        ) else {
             return;
         };
-        let Some(source) = self.sources.get(&name).cloned() else {
+        let Some(source) = self.tasks_mut(&name).source.clone() else {
             return;
         };
         let pod_ips = match self.view.sandbox {
@@ -147,7 +149,7 @@ impl Worker {
             Source::Bundle { .. } => None,
         };
         let attempt = instance.attempt;
-        self.exits.insert(name.clone(), CancellationToken::new());
+        self.tasks_mut(&name).exited = Some(CancellationToken::new());
         // After a crash from here on, the next agent finds the instance in the supervisor.
         self.save();
         let request = container::StartRequest {
@@ -161,15 +163,12 @@ impl Worker {
             object_cache: Arc::clone(&self.object_cache),
         };
         let context = self.context.clone();
-        let sender = self.sender.clone();
         let activity = Arc::clone(&self.shared.activity);
-        let task = async move {
+        self.spawn(async move {
             let _unpaused = activity.read().await;
             cgroup_update::resize_sandbox(&context, &request.pod, &request.handle).await;
-            let result = container::start(&context, request).await;
-            let _ = sender.send(Msg::Started(name, attempt, result));
-        };
-        tokio::spawn(task.in_current_span());
+            Msg::Started(name, attempt, container::start(&context, request).await)
+        });
     }
 
     pub(super) fn stop(
@@ -187,7 +186,7 @@ impl Worker {
         let Some(instance) = self.view.containers.get_mut(&name) else {
             return;
         };
-        let (started_at, told) = match instance.state {
+        let (started_at, was_stopping) = match instance.state {
             State::Running { started_at } => (started_at, false),
             State::Stopping { started_at, .. } => (started_at, true),
             _ => return,
@@ -203,23 +202,20 @@ impl Worker {
         if plan::is_deleted(&self.pod, &self.view) || self.view.failure.is_some() {
             self.view.terminating_since.get_or_insert(now);
         }
-        if !told {
+        if !was_stopping {
             self.event(Some(&container), Severity::Normal, "Killing", &why);
         }
-        if may_serve {
-            self.end_tasks_except_readiness(&name);
-        } else {
-            self.end_tasks(&name);
+        let tasks = self.tasks_mut(&name);
+        tasks.health_checks.clear();
+        if !may_serve {
+            tasks.readiness = None;
         }
-        let mut is_signalled = Arc::default();
-        if let Some((earlier, has_signalled)) = self.stops.remove(&name) {
-            earlier.abort();
-            // The entry may be that of an instance that was lost with its supervisor.
-            if told {
-                is_signalled = has_signalled;
-            }
-        }
-        let (Some(handle), Some(exited)) = (self.handle.clone(), self.exits.get(&name).cloned()) else {
+        // This aborts an earlier stop, which may be that of an instance that was lost with its supervisor.
+        let is_signalled = match tasks.stop.take() {
+            Some((_, is_signalled)) if was_stopping => is_signalled,
+            _ => Arc::default(),
+        };
+        let (Some(handle), Some(exited)) = (self.shared.supervisor(), self.exit_token(&name)) else {
             return;
         };
         let stop = lifecycle::Stop {
@@ -227,18 +223,15 @@ impl Worker {
             id,
             signal,
             grace_s,
-            hook: !told,
+            hook: !was_stopping,
             exited,
-            after: after
-                .iter()
-                .filter_map(|other| self.exits.get(other).cloned())
-                .collect(),
+            after: after.iter().filter_map(|other| self.exit_token(other)).collect(),
             is_signalled: Arc::clone(&is_signalled),
             pod_ip: self.ip(),
         };
         let stopping = lifecycle::stop(self.context.clone(), self.pod.clone(), handle, stop);
         let task = tokio::spawn(stopping.in_current_span());
-        self.stops.insert(name, (task.abort_handle(), is_signalled));
+        self.tasks_mut(&name).stop = Some((Task::new(task), is_signalled));
     }
 
     pub(super) fn image(&mut self, name: String, image: Option<String>, result: Result<Source, PullFailure>) {
@@ -253,7 +246,7 @@ impl Worker {
             Ok(source) => {
                 debug!(container = name, "image is there");
                 instance.image = Image::Present;
-                self.sources.insert(name, source);
+                self.tasks_mut(&name).source = Some(source);
             }
             Err(missing) => {
                 let before = match instance.image {
@@ -301,9 +294,9 @@ impl Worker {
         }
         // The sidecars of a terminating pod may be waiting for this instance.
         if result.is_err()
-            && let Some(exits) = self.exits.remove(name)
+            && let Some(tasks) = self.tasks.get_mut(name)
         {
-            exits.cancel();
+            tasks.end_instance();
         }
         match result {
             Ok(container::Started { state, .. }) => {
@@ -314,23 +307,20 @@ impl Worker {
                     .lifecycle
                     .as_ref()
                     .and_then(|lifecycle| lifecycle.post_start.clone());
-                match (hook, self.handle.clone()) {
+                match (hook, self.shared.supervisor()) {
                     (Some(hook), Some(handle)) => {
                         instance.hooking = true;
                         let context = self.context.clone();
                         let pod = self.pod.clone();
-                        let name = name.to_owned();
+                        let owned = name.to_owned();
                         let ip = self.ip();
-                        let id = model::instance_id(&name, attempt);
+                        let id = model::instance_id(name, attempt);
                         let task = self.spawn(async move {
                             let result =
                                 lifecycle::hook(&context, &pod, &handle, &container, &id, &hook, ip).await;
-                            Msg::Hooked(name, attempt, result)
+                            Msg::Hooked(owned, attempt, result)
                         });
-                        self.tasks
-                            .entry(container_name(&state))
-                            .or_default()
-                            .push(task.abort_handle());
+                        self.tasks_mut(name).health_checks.push(Task::new(task));
                     }
                     _ => self.mark_running(name, attempt),
                 }
@@ -359,7 +349,11 @@ impl Worker {
                 instance.state = State::Exited(restore::lost(None, id));
                 instance.image = Image::Unknown;
                 // The notice of the supervisor's exit may still be in flight.
-                if self.handle.as_ref().is_some_and(|handle| handle.netns().is_err()) {
+                if self
+                    .shared
+                    .supervisor()
+                    .is_some_and(|handle| handle.netns().is_err())
+                {
                     self.supervisor_gone();
                 }
             }
@@ -433,7 +427,7 @@ impl Worker {
 
     /// Starts the probes that are due: the startup probe until it has passed, and then the other two.
     pub(super) fn probe(&mut self, name: &str, attempt: u32) {
-        let (Some(container), Some(handle)) = (self.container(name), self.handle.clone()) else {
+        let (Some(container), Some(handle)) = (self.container(name), self.shared.supervisor()) else {
             return;
         };
         let Some(instance) = self.view.containers.get(name) else {
@@ -467,18 +461,18 @@ impl Worker {
             } else {
                 probe::start(&target, container.startup_probe.as_ref(), "startup")
             };
-            self.tasks.entry(name.to_owned()).or_default().extend(task);
+            self.tasks_mut(name).health_checks.extend(task);
         }
         if has_started
             && (is_running || self.pod.metadata.deletion_timestamp.is_some())
             && let Some(task) = probe::start(&target, container.readiness_probe.as_ref(), "readiness")
-            && let Some(earlier) = self.readiness.insert(name.to_owned(), task)
         {
-            earlier.abort();
+            self.tasks_mut(name).readiness = Some(task);
         }
     }
 
     pub(super) fn probed(&mut self, name: &str, attempt: u32, verdict: probe::Verdict) {
+        let has_readiness_probe = self.tasks_mut(name).readiness.is_some();
         let container = self.container(name);
         let Some(instance) = self.view.containers.get_mut(name) else {
             return;
@@ -488,7 +482,7 @@ impl Worker {
         }
         match verdict {
             // A verdict may still be queued when its probe has been ended.
-            probe::Verdict::Ready(ready) if self.readiness.contains_key(name) => instance.ready = ready,
+            probe::Verdict::Ready(ready) if has_readiness_probe => instance.ready = ready,
             probe::Verdict::Ready(_) => {}
             _ if !matches!(instance.state, State::Running { .. }) => {}
             probe::Verdict::Started => {
@@ -508,8 +502,9 @@ impl Worker {
     }
 
     pub(super) fn exited(&mut self, state: &ContainerState) {
-        let Some(exit) = &state.exit else { return };
-        let name = container_name(state);
+        let (Some(exit), Some(name)) = (&state.exit, state.labels.get("name").cloned()) else {
+            return;
+        };
         let container = self.container(&name);
         let uid = pod::uid(&self.pod).to_owned();
         let Some(instance) = self.view.containers.get_mut(&name) else {
@@ -548,24 +543,12 @@ impl Worker {
         instance.ready = false;
         instance.started = false;
         instance.hooking = false;
-        if let Some(exits) = self.exits.remove(&name) {
-            exits.cancel();
+        let tasks = self.tasks_mut(&name);
+        tasks.end_instance();
+        // A stop ends by itself now, once its call to the supervisor has returned.
+        if let Some((stop, _)) = tasks.stop.take() {
+            stop.detach();
         }
-        self.stops.remove(&name);
-        self.end_tasks(&name);
         self.unremoved.push((name, attempt));
-    }
-
-    pub(super) fn end_tasks(&mut self, name: &str) {
-        self.end_tasks_except_readiness(name);
-        if let Some(task) = self.readiness.remove(name) {
-            task.abort();
-        }
-    }
-
-    fn end_tasks_except_readiness(&mut self, name: &str) {
-        for task in self.tasks.remove(name).into_iter().flatten() {
-            task.abort();
-        }
     }
 }

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Container;
 use skiff_tasks::offload::blocking;
-use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument as _, info};
 
-use super::Worker;
+use super::{Task, Worker};
 use crate::{
     cgroup_update::ResizeError,
     lifecycle,
@@ -31,10 +30,7 @@ impl Worker {
             let task = sampler.watch(move |excesses| {
                 let _ = sender.send(Msg::MemorySampled(Arc::clone(&reported), excesses));
             });
-            (
-                limits,
-                AbortOnDropHandle::new(tokio::spawn(task.in_current_span())),
-            )
+            (limits, Task::new(tokio::spawn(task.in_current_span())))
         });
     }
 
@@ -67,8 +63,8 @@ impl Worker {
     pub(super) fn kill_if_exceeded(&self, name: &str) {
         let instance = self.view.containers.get(name);
         if let Some(instance) = instance.filter(|instance| instance.memory_check == MemoryCheck::Exceeded)
-            && let Some(handle) = self.handle.clone()
-            && self.exits.contains_key(name)
+            && let Some(handle) = self.shared.supervisor()
+            && self.exit_token(name).is_some()
         {
             let id = model::instance_id(name, instance.attempt);
             let kill = async move { lifecycle::kill(&handle, &id).await };
@@ -115,7 +111,7 @@ impl Worker {
     fn sampler(&self, limits: Limits) -> Option<Sampler> {
         Some(Sampler {
             limits: Arc::new(limits),
-            supervisor: self.handle.as_ref()?.pid(),
+            supervisor: self.shared.supervisor()?.pid(),
             dir: self.dirs.run.clone(),
             mounts: skiff_volume::usage::memory_paths(&self.dirs, &self.pod),
         })

@@ -6,35 +6,29 @@ mod instances;
 mod memory;
 mod resizing;
 mod sandboxing;
+mod tasks;
 
-use std::{
-    collections::HashMap,
-    net::IpAddr,
-    sync::{Arc, atomic::AtomicBool},
-};
+use std::{collections::HashMap, net::IpAddr, sync::Arc, time::Duration};
 
 use futures::FutureExt as _;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Pod};
-use parking_lot::RwLock;
-use skiff_image_pull::Source;
 use skiff_pod_spec::{PodDirs, pod};
 use skiff_protocol::events::Severity;
-use skiff_runtime::supervisor::ContainerState;
 use skiff_support::chain;
 use skiff_volume::{self as volume, Mounted};
 use tokio::{
     sync::{mpsc, watch},
     task::{AbortHandle, JoinHandle},
 };
-use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, debug, info, info_span, warn};
 
+use self::tasks::{ContainerTasks, Task};
 use crate::{
     cleanup, container,
     context::Context,
     failure::Failure,
-    handle::Handle,
     instance_files,
     memory_limit::Limits,
     message::Msg,
@@ -56,13 +50,12 @@ pub(crate) fn start(
 ) -> PodWorker {
     let (sender, receiver) = mpsc::unbounded_channel();
     let shared = Arc::new(PodState {
-        pod: RwLock::new(Arc::clone(&pod)),
-        view: RwLock::default(),
-        handle: RwLock::default(),
+        pod: watch::Sender::new(Arc::clone(&pod)),
+        view: Default::default(),
+        handle: Default::default(),
         probes: Default::default(),
         activity: Arc::default(),
         rest: Arc::default(),
-        changed: watch::Sender::new(0),
     });
     let span = info_span!("pod", namespace = pod::namespace(&pod), name = pod::name(&pod));
     let publisher = span.in_scope(|| publish::start(Arc::clone(&context)));
@@ -72,20 +65,13 @@ pub(crate) fn start(
         context,
         pod,
         view,
-        handle: None,
         mounted: None,
         volume_pull_backoff_s: 0,
-        sources: HashMap::new(),
-        pulls: HashMap::new(),
         tasks: HashMap::new(),
-        readiness: HashMap::new(),
-        exits: HashMap::new(),
-        stops: HashMap::new(),
         refresh: None,
         usage: None,
         memory_watch: None,
         host_ports: None,
-        announced: HashMap::new(),
         unprobed: Vec::new(),
         unremoved: Vec::new(),
         object_cache: Arc::default(),
@@ -109,17 +95,6 @@ pub(crate) fn start(
     }
 }
 
-/// Sleeps until `wake`, or forever if there is none.
-async fn due(wake: Option<Timestamp>) {
-    match wake {
-        None => std::future::pending().await,
-        Some(wake) => {
-            let left = wake.duration_since(Timestamp::now());
-            tokio::time::sleep(left.try_into().unwrap_or_default()).await;
-        }
-    }
-}
-
 struct Worker {
     context: Arc<Context>,
     pod: Arc<Pod>,
@@ -127,31 +102,18 @@ struct Worker {
     before_resize: Option<Arc<Pod>>,
     dirs: PodDirs,
     view: View,
-    handle: Option<Arc<Handle>>,
     mounted: Option<Arc<Mounted>>,
     /// The last wait after an image volume could not be pulled.
     volume_pull_backoff_s: u32,
-    /// Images by container.
-    sources: HashMap<String, Source>,
-    /// The latest pull of each container. A pull holds a slot of its namespace, so it ends with the pod.
-    pulls: HashMap<String, AbortOnDropHandle<()>>,
-    /// The postStart hook and the startup and liveness probes of each container. They end when it is stopped.
-    tasks: HashMap<String, Vec<AbortHandle>>,
-    /// The readiness probe of each container, which goes on while a deleted pod terminates.
-    readiness: HashMap<String, AbortHandle>,
-    /// Cancelled when the instance has ended.
-    exits: HashMap<String, CancellationToken>,
-    /// Stops under way by container, each with whether it has sent its signal.
-    stops: HashMap<String, (AbortHandle, Arc<AtomicBool>)>,
+    /// The tasks of each container, by its name.
+    tasks: HashMap<String, ContainerTasks>,
     refresh: Option<volume::Refresher>,
     /// The task that watches the pod's disk usage.
-    usage: Option<AbortHandle>,
+    usage: Option<Task>,
     /// The task that samples the pod's memory, with the limits that it compares with.
-    memory_watch: Option<(Arc<Limits>, AbortOnDropHandle<()>)>,
+    memory_watch: Option<(Arc<Limits>, Task)>,
     /// Opens the pod's host ports.
     host_ports: Option<AbortHandle>,
-    /// Instances whose back-off has been announced.
-    announced: HashMap<String, u32>,
     /// Adopted instances whose probes have not begun.
     unprobed: Vec<(String, u32)>,
     /// Instances that have exited or got a successor since the last plan. The supervisor may still list them.
@@ -188,23 +150,24 @@ impl Worker {
             for action in plan.actions.clone() {
                 self.perform(action, now);
             }
-            if !self.pulls.is_empty() && self.is_ending() {
-                self.pulls.clear();
+            if self.tasks.values().any(|tasks| tasks.pull.is_some()) && self.is_ending() {
+                self.tasks.values_mut().for_each(|tasks| tasks.pull = None);
             }
             if plan.finished {
                 self.leaving.cancel();
                 self.context.allocations.release(pod::uid(&self.pod));
             }
             self.watch_memory();
-            self.announce(&plan);
+            self.report_back_offs(&plan);
             self.publish(&plan, now);
             self.save();
+            let until_wake = plan.wake.map(|wake| wake.duration_since(Timestamp::now()));
+            let until_wake = until_wake.map_or(Duration::MAX, |left| left.try_into().unwrap_or_default());
             let message = tokio::select! {
                 message = messages.recv() => message,
-                // Plan again when the timer fires, or when the host's addresses change, which the status
-                // reports.
-                () = due(plan.wake) => Some(Msg::Desired(Arc::clone(&self.pod))),
-                Ok(()) = addresses.changed() => Some(Msg::Desired(Arc::clone(&self.pod))),
+                () = tokio::time::sleep(until_wake), if plan.wake.is_some() => Some(Msg::Replan),
+                // The status reports the host's addresses.
+                Ok(()) = addresses.changed() => Some(Msg::Replan),
                 Ok(()) = freed.changed(), if self.before_resize.is_some() => continue,
                 () = devices.changed() => continue,
             };
@@ -238,7 +201,7 @@ impl Worker {
         let is_torn_down = plan.actions.contains(&Action::Teardown) && !self.view.is_evicted();
         for (name, attempt) in std::mem::take(&mut self.unremoved) {
             if !is_torn_down || attempt > 0 {
-                instance_files::remove(self.handle.clone(), &self.dirs, &name, attempt);
+                instance_files::remove(self.shared.supervisor(), &self.dirs, &name, attempt);
             }
         }
     }
@@ -249,9 +212,9 @@ impl Worker {
         match action {
             Action::Sandbox => {
                 self.view.sandbox = Sandbox::Creating;
-                match &self.handle {
+                match self.shared.supervisor() {
                     // Only the network was missing.
-                    Some(handle) => self.attach_sandbox(Arc::clone(handle)),
+                    Some(handle) => self.attach_sandbox(handle),
                     None => self.create_sandbox(),
                 }
             }
@@ -283,9 +246,8 @@ impl Worker {
             Action::Teardown => {
                 self.view.sandbox = Sandbox::Removing;
                 self.refresh = None;
-                let tasks = [self.usage.take(), self.host_ports.take()];
-                tasks.into_iter().flatten().for_each(|task| task.abort());
-                *self.shared.handle.write() = None;
+                self.usage = None;
+                self.replace_host_ports(None);
                 self.mounted = None;
                 self.tear_down_sandbox();
             }
@@ -303,15 +265,11 @@ impl Worker {
                 let relabelled = meta(&pod) != meta(&self.pod);
                 let resized = self.note_resources(&pod);
                 let is_changed = relabelled || resized || pod.spec != self.pod.spec;
-                let has_ended = pod::ended(&pod).is_some() != pod::ended(&self.pod).is_some();
                 if saved::is_outdated(&self.pod, &pod) {
                     self.saved = None;
                 }
                 self.pod = pod;
-                *self.shared.pod.write() = Arc::clone(&self.pod);
-                if has_ended {
-                    self.shared.changed.send_modify(|count| *count += 1);
-                }
+                self.shared.pod.send_replace(Arc::clone(&self.pod));
                 if relabelled {
                     self.context.traffic.note_relabelled();
                     self.context.volumes.csi().refresh(pod::uid(&self.pod));
@@ -324,14 +282,11 @@ impl Worker {
             Msg::Gone => self.view.gone = true,
             Msg::Sandbox(Ok((handle, ip))) => {
                 debug!(?ip, "sandbox is there");
-                self.handle = Some(Arc::clone(&handle));
                 *self.shared.handle.write() = Some(handle);
                 self.view.sandbox = Sandbox::Ready(ip);
                 self.view.ip = ip;
                 let opening = ip.and_then(|ip| self.context.traffic.open_host_ports(&self.pod, ip));
-                if let Some(before) = std::mem::replace(&mut self.host_ports, opening) {
-                    before.abort();
-                }
+                self.replace_host_ports(opening);
                 self.probe_adopted();
             }
             // The sandbox was torn down before it was attached.
@@ -345,7 +300,11 @@ impl Worker {
                 }
                 self.view.sandbox = Sandbox::Failed(hold("ContainerCreating", message, 5));
                 // The notice of the supervisor's exit may have arrived before its handle.
-                if self.handle.as_ref().is_some_and(|handle| handle.netns().is_err()) {
+                if self
+                    .shared
+                    .supervisor()
+                    .is_some_and(|handle| handle.netns().is_err())
+                {
                     self.supervisor_gone();
                 }
             }
@@ -356,10 +315,8 @@ impl Worker {
                 let shared = Arc::clone(&self.shared);
                 self.refresh = self.context.volumes.refresh(move || shared.pod());
                 if let Some(exceeded) = volume::usage::watch(&self.dirs, &self.pod) {
-                    self.usage = Some(
-                        self.spawn(exceeded.map(Failure::evicted_for_own_limit).map(Msg::Evicted))
-                            .abort_handle(),
-                    );
+                    let evicted = exceeded.map(Failure::evicted_for_own_limit).map(Msg::Evicted);
+                    self.usage = Some(Task::new(self.spawn(evicted)));
                 }
             }
             Msg::Volumes(Err(failed)) => {
@@ -379,7 +336,8 @@ impl Worker {
             Msg::Hooked(name, attempt, result) => self.hooked(&name, attempt, result),
             Msg::Exited(state) => self.exited(&state),
             // Ignore the exit of an earlier supervisor.
-            Msg::SupervisorGone(pid) if self.handle.as_ref().is_some_and(|handle| handle.pid() != pid) => {}
+            Msg::SupervisorGone(pid)
+                if self.shared.supervisor().is_some_and(|handle| handle.pid() != pid) => {}
             Msg::SupervisorGone(_) => self.supervisor_gone(),
             Msg::Probed(name, attempt, verdict) => self.probed(&name, attempt, verdict),
             Msg::MemorySampled(limits, excesses) => self.memory_sampled(&limits, &excesses),
@@ -401,12 +359,12 @@ impl Worker {
         }
     }
 
-    fn announce(&mut self, plan: &Plan) {
+    fn report_back_offs(&mut self, plan: &Plan) {
         for name in &plan.backing_off {
             let Some(attempt) = self.view.containers.get(name).map(|instance| instance.attempt) else {
                 continue;
             };
-            if self.announced.insert(name.clone(), attempt) == Some(attempt) {
+            if self.tasks_mut(name).reported_back_off.replace(attempt) == Some(attempt) {
                 continue;
             }
             let text = format!(
@@ -421,10 +379,8 @@ impl Worker {
     }
 
     fn publish(&mut self, plan: &Plan, now: Timestamp) {
-        let view = self.view.clone();
-        if *self.shared.view.read() != view {
-            *self.shared.view.write() = view;
-            self.shared.changed.send_modify(|count| *count += 1);
+        if *self.shared.view.borrow() != self.view {
+            self.shared.view.send_replace(self.view.clone());
         }
         if self.view.gone {
             return;
@@ -474,21 +430,10 @@ impl Worker {
     }
 
     /// Removes the pod's remaining files and state from this node.
-    async fn forget(self) {
+    async fn forget(mut self) {
         self.context.allocations.release(pod::uid(&self.pod));
-        for task in self
-            .tasks
-            .into_values()
-            .flatten()
-            .chain(self.readiness.into_values())
-            .chain(self.stops.into_values().map(|(task, _)| task))
-            .chain(self.usage)
-            .chain(self.host_ports)
-        {
-            task.abort();
-        }
-        drop(self.refresh);
-        drop(self.memory_watch);
+        self.replace_host_ports(None);
+        drop((self.tasks, self.usage, self.refresh, self.memory_watch));
         self.context.devices.release(pod::uid(&self.pod)).await;
         let all = [self.dirs.run, self.dirs.data, self.dirs.logs];
         // The object is gone, so failures are events on the Node.
@@ -507,6 +452,21 @@ impl Worker {
             let _ = sender.send(message);
         };
         tokio::spawn(work.map(report).in_current_span())
+    }
+
+    fn tasks_mut(&mut self, container: &str) -> &mut ContainerTasks {
+        self.tasks.entry(container.to_owned()).or_default()
+    }
+
+    /// Returns the token that is cancelled when the container's instance exits, if it has an instance.
+    fn exit_token(&self, container: &str) -> Option<CancellationToken> {
+        self.tasks.get(container)?.exited.clone()
+    }
+
+    fn replace_host_ports(&mut self, task: Option<AbortHandle>) {
+        if let Some(before) = std::mem::replace(&mut self.host_ports, task) {
+            before.abort();
+        }
     }
 
     fn ip(&self) -> IpAddr {
@@ -538,15 +498,6 @@ impl Worker {
         let events = &self.context.node.events;
         events.pod(&self.pod, field, severity, reason, text.to_owned());
     }
-}
-
-fn container_name(state: &ContainerState) -> String {
-    state.labels.get("name").cloned().unwrap_or_else(|| {
-        state
-            .id
-            .rsplit_once('-')
-            .map_or_else(|| state.id.clone(), |(name, _)| name.to_owned())
-    })
 }
 
 fn hold(reason: &str, message: String, seconds: i64) -> Hold {

@@ -96,7 +96,7 @@ impl Worker {
 
     /// Starts applying a running container's new resources.
     pub(super) fn resize(&mut self, name: String) {
-        let (Some(container), Some(handle)) = (self.container(&name), self.handle.clone()) else {
+        let (Some(container), Some(handle)) = (self.container(&name), self.shared.supervisor()) else {
             return;
         };
         let Some(instance) = self.view.containers.get_mut(&name) else {
@@ -157,7 +157,7 @@ impl Worker {
 
     /// Starts applying new pod-level resources to the pod's cgroup.
     pub(super) fn resize_pod(&mut self) {
-        let Some(handle) = self.handle.clone() else {
+        let Some(handle) = self.shared.supervisor() else {
             return;
         };
         self.view.resize = Step::Doing;

@@ -5,11 +5,7 @@ use std::sync::Arc;
 use skiff_pod_spec::resources::pod_level;
 
 use super::Worker;
-use crate::{
-    handle::Handle,
-    message::{self, Msg},
-    sandbox,
-};
+use crate::{handle::Handle, message::Msg, sandbox};
 
 impl Worker {
     pub(super) fn create_sandbox(&mut self) {
@@ -18,9 +14,7 @@ impl Worker {
         let sender = self.sender.clone();
         self.view.pod_level = Some(pod_level(&pod));
         let leaving = self.leaving.clone();
-        self.spawn(async move {
-            Msg::Sandbox(sandbox::create(&context, &pod, &leaving, message::forward(&sender)).await)
-        });
+        self.spawn(async move { Msg::Sandbox(sandbox::create(&context, &pod, &leaving, sender).await) });
     }
 
     /// Attaches an adopted sandbox to the network.
@@ -38,7 +32,7 @@ impl Worker {
     pub(super) fn tear_down_sandbox(&mut self) {
         let context = self.context.clone();
         let pod = self.pod.clone();
-        let handle = self.handle.take();
+        let handle = self.shared.handle.write().take();
         self.spawn(async move {
             sandbox::tear_down(&context, &pod, handle).await;
             Msg::TornDown
