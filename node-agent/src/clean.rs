@@ -7,6 +7,7 @@ use anyhow::Context as _;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use skiff_pod::{offline, saved, supervisors};
+use skiff_pod_spec::pod;
 use skiff_runtime::supervisor;
 use skiff_sys::mount_point::is_mount_point;
 use skiff_volume::{self as volume, entries};
@@ -35,8 +36,7 @@ pub enum Stopping {
 impl Stopping {
     /// Returns the longest time that a pod gets to end by itself; `None` if it is killed at once.
     fn grace_limit(self, pod: &Pod) -> Option<Duration> {
-        let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        match (self, volumes.any(is_persistent)) {
+        match (self, pod::volumes(pod).any(is_persistent)) {
             (Self::Graceful, true) => Some(LONG_GRACE),
             (Self::Graceful, false) | (Self::Final, true) => Some(SHORT_GRACE),
             (Self::Immediate, _) | (Self::Final, false) => None,

@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::{Api, ResourceExt as _};
-use skiff_pod_spec::{huge_pages, placement, pod, quantity, sysctls};
+use skiff_objects::PodFacts as _;
+use skiff_pod_spec::{huge_pages, placement, quantity, sysctls};
 use skiff_protocol::privileges::SAFE_SYSCTLS;
 
 use crate::{
@@ -144,17 +145,12 @@ fn refusal_on(
 
 /// Returns whether admission refused the pod, in which case none of its containers ever existed.
 pub(crate) fn is_refused(pod: &Pod, view: &View) -> bool {
-    let cause = match &view.failure {
-        Some(failure) => Some(failure.cause),
-        // After a reboot, only the status in the API is left.
-        None => pod::ended(pod).and_then(|status| {
-            Some(Cause::of_stored(
-                status.reason.as_deref(),
-                status.message.as_ref()?,
-            ))
-        }),
-    };
-    cause == Some(Cause::Rejection)
+    if let Some(failure) = &view.failure {
+        return failure.cause == Cause::Rejection;
+    }
+    // After a reboot, only the status in the API is left.
+    let message = pod.status.as_ref().and_then(|status| status.message.as_ref());
+    pod.has_ended() && message.is_some_and(|message| Cause::of_stored(None, message) == Cause::Rejection)
 }
 
 fn forbidden_sysctl(pod: &Pod, allowed: &[String]) -> Option<String> {
@@ -170,13 +166,13 @@ fn forbidden_sysctl(pod: &Pod, allowed: &[String]) -> Option<String> {
             return Some(format!("{name:?} not allowlisted; {}", how_to_allow(&name)));
         }
         let namespace = namespace(&name);
-        let of_host = match namespace {
-            Some("net") => spec.host_network,
-            Some(_) => spec.host_ipc,
-            None => Some(true),
+        let is_shared_with_host = match namespace {
+            Some("net") => pod.uses_host_network(),
+            Some(_) => spec.host_ipc == Some(true),
+            None => true,
         };
         let namespace = namespace.unwrap_or("kernel");
-        (of_host == Some(true)).then(|| format!("{name:?} not allowed with host {namespace} enabled"))
+        is_shared_with_host.then(|| format!("{name:?} not allowed with host {namespace} enabled"))
     })
 }
 
@@ -211,7 +207,8 @@ fn namespace(sysctl: &str) -> Option<&'static str> {
 
 /// Returns whether a container requests an AppArmor profile. An ephemeral container fails alone.
 fn wants_apparmor_profile(pod: &Pod) -> bool {
-    pod::init_and_main(pod).any(|container| Request::of(pod, container).is_profile())
+    pod.init_and_main_containers()
+        .any(|container| Request::of(pod, container).is_profile())
 }
 
 #[cfg(test)]

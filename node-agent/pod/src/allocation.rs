@@ -11,6 +11,7 @@ use std::{
 
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
+use skiff_objects::PodFacts as _;
 use skiff_pod_spec::{huge_pages, pod, resources};
 use tokio::sync::watch;
 
@@ -107,7 +108,7 @@ impl Allocation {
         let requests = names
             .into_iter()
             .map(|name| (name.to_owned(), resources::requested(pod, name)));
-        let ports = pod::ports(pod).filter_map(|port| {
+        let ports = pod.pod_ports().filter_map(|port| {
             Some(HostPort {
                 protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()),
                 port: port.host_port.filter(|port| *port > 0)?,

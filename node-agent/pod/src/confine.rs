@@ -9,7 +9,7 @@
 use std::{fs, io, time::Duration};
 
 use k8s_openapi::api::core::v1::{EnvVar, Pod};
-use skiff_pod_spec::pod;
+use skiff_objects::PodFacts as _;
 use skiff_support::Backoff;
 use skiff_tasks::offload::on_path;
 use tracing::warn;
@@ -24,11 +24,11 @@ const GRACE_LIMIT: Duration = Duration::from_secs(90);
 /// Confines a `hostNetwork` pod if the cluster is closed. A pod that has a worker, whose copy is `known`,
 /// stays in the network that it is in, and so does a confined sandbox.
 pub(crate) fn apply(context: &Context, pod: &mut Pod, known: Option<&Pod>) {
-    if !pod::host_network(pod) {
+    if !pod.uses_host_network() {
         return;
     }
     let is_confined = match known {
-        Some(known) => !pod::host_network(known),
+        Some(known) => !known.uses_host_network(),
         None => match has_own_network(context, pod) {
             Ok(found) => found == Some(true) || context.config.is_closed,
             // In a closed cluster, `leave_host` looks again until it knows.
@@ -79,6 +79,7 @@ fn has_own_network(context: &Context, pod: &Pod) -> io::Result<Option<bool>> {
     Ok(Some(fs::read_link(format!("/proc/{pid}/ns/net"))? != own))
 }
 
+#[expect(clippy::disallowed_fields, reason = "it writes the field")]
 fn confine(pod: &mut Pod, node_name: &str) {
     let Some(spec) = &mut pod.spec else { return };
     spec.host_network = Some(false);
@@ -110,6 +111,7 @@ fn name_own_address(variable: &mut EnvVar) {
 
 /// Whether [`apply`] has confined this pod. A pod that only looks so gains nothing but probes of its own
 /// loopback.
+#[expect(clippy::disallowed_fields, reason = "an explicit `false` is part of the mark")]
 pub(crate) fn is_confined(pod: &Pod, node_name: &str) -> bool {
     pod.spec.as_ref().is_some_and(|spec| {
         spec.host_network == Some(false) && spec.hostname_override.as_deref() == Some(node_name)
@@ -135,7 +137,7 @@ mod tests {
         let mut pod: Pod = serde_json::from_value(json!({"spec": spec})).unwrap();
         assert!(!is_confined(&pod, "laptop"));
         confine(&mut pod, "laptop");
-        assert!(is_confined(&pod, "laptop") && !pod::host_network(&pod));
+        assert!(is_confined(&pod, "laptop") && !pod.uses_host_network());
         pod
     }
 

@@ -9,8 +9,9 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::Pod;
+use skiff_objects::PodFacts as _;
 use skiff_pod_network::PodAddress;
-use skiff_pod_spec::pod::{self, host_network, namespace};
+use skiff_pod_spec::pod::{self, namespace};
 
 /// The kubelet's resolver for the policy `Default` on a node without a resolver file.
 const WITHOUT_FILE: &str = "search .\nnameserver 127.0.0.1\n";
@@ -44,7 +45,7 @@ pub(crate) fn read_host_file(path: impl AsRef<Path>) -> String {
 /// Returns a pod's hostname: its own, fully qualified with `setHostnameAsFQDN`, or the node's with
 /// `hostNetwork`.
 pub(crate) fn hostname(pod: &Pod, node_name: &str, cluster_domain: &str) -> String {
-    if host_network(pod) {
+    if pod.uses_host_network() {
         return node_name.to_owned();
     }
     let short = short_name(pod);
@@ -231,11 +232,11 @@ fn resolv_conf(pod: &Pod, cluster: &Cluster<'_>) -> String {
     let host = Resolver::parse(cluster.host_resolv_conf.unwrap_or_default());
     let spec = pod.spec.clone().unwrap_or_default();
     let policy = spec.dns_policy.as_deref().unwrap_or("ClusterFirst");
-    let inherits = policy == "Default" || policy == "ClusterFirst" && host_network(pod);
+    let inherits = policy == "Default" || policy == "ClusterFirst" && pod.uses_host_network();
     let mut resolver = match policy {
         "None" => Resolver::default(),
         _ if inherits && cluster.host_resolv_conf.is_none() => Resolver::parse(WITHOUT_FILE),
-        _ if inherits && host_network(pod) => host,
+        _ if inherits && pod.uses_host_network() => host,
         _ if inherits => host.seen_from_a_pod(cluster.dns),
         _ => host.cluster_first(namespace(pod), cluster.domain, cluster.dns),
     };

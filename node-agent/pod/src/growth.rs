@@ -6,7 +6,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Node, Pod, Taint};
 use serde_json::json;
 use skiff_growth::{Meter, Objects, Scenario, sample};
-use skiff_pod_spec::{Capacity, downward::Facts, huge_pages, placement, pod, resources};
+use skiff_objects::PodFacts as _;
+use skiff_pod_spec::{Capacity, downward::Facts, huge_pages, placement, resources};
 use skiff_volume::{Access, Bind, Mounted, Propagation};
 
 use crate::{
@@ -84,7 +85,7 @@ fn configure_containers(objects: &Objects, meter: &mut Meter) {
     let secrets = BTreeMap::from([("shared".to_owned(), Arc::new(objects.one("Secret")))]);
     let facts = Facts::new("node", Vec::new(), Vec::new(), &Capacity::default());
     let pod_budget = env::PodBudget::default();
-    for container in pod::init_and_main(&pod) {
+    for container in pod.init_and_main_containers() {
         let process = pod_budget.spend(&container.name, |budget| {
             let input = env::Input {
                 pod: &pod,

@@ -71,5 +71,6 @@ pub use self::{
     quiesce::{Paused, QuiesceError},
     runtime_class::HANDLERS as RUNTIME_HANDLERS,
     shared::{PodState, PodWorker},
+    status::starting_reason,
     system::SystemPod,
 };

@@ -17,9 +17,10 @@ use kube::{
 };
 use parking_lot::RwLock;
 use skiff_node_client::readiness::Obstacle;
+use skiff_objects::PodFacts as _;
 use skiff_pod_spec::{
     Capacity,
-    pod::{self, name, namespace, uid},
+    pod::{name, namespace, uid},
 };
 use skiff_tasks::Tasks;
 use tokio::{
@@ -301,7 +302,7 @@ impl Pods {
             }
             let known = self.state(uid(&pod)).map(|state| state.pod());
             confine::apply(context, &mut pod, known.as_deref());
-            if pod::ended(&pod).is_some() {
+            if pod.has_ended() {
                 context.allocations.release(uid(&pod));
             }
             if let Some(running) = self.pods.read().get(uid(&pod)) {
@@ -366,7 +367,7 @@ fn is_new(context: &Context, pod: &Pod) -> bool {
     pod.status
         .as_ref()
         .is_none_or(|status| status.start_time.is_none())
-        && pod::ended(pod).is_none()
+        && !pod.has_ended()
         && pod.metadata.deletion_timestamp.is_none()
         // A pod whose supervisor cannot be read does not skip admission. It has no container yet, or it would
         // have been saved.
@@ -375,7 +376,7 @@ fn is_new(context: &Context, pod: &Pod) -> bool {
 
 /// Accounts for a pod that an earlier agent admitted.
 fn restore_allocation(context: &Context, pod: &Pod, view: &View) {
-    if pod::ended(pod).is_none() && view.failure.is_none() {
+    if !pod.has_ended() && view.failure.is_none() {
         context
             .allocations
             .restore(resize::before_resize(pod, view).as_ref().unwrap_or(pod));

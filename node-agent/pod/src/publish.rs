@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use k8s_openapi::{
-    api::core::v1::{ContainerStatus, Pod, PodStatus, ResourceRequirements},
+    api::core::v1::{Container, ContainerState, ContainerStatus, Pod, PodStatus, ResourceRequirements},
     apimachinery::pkg::api::resource::Quantity,
 };
 use kube::{
@@ -17,7 +17,8 @@ use kube::{
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use skiff_node_client::retry;
-use skiff_pod_spec::pod::{ended, init_and_main, name, namespace, uid};
+use skiff_objects::{Conditions as _, PodFacts as _};
+use skiff_pod_spec::pod::{container_statuses, name, namespace, uid};
 use tokio::sync::watch;
 use tracing::{Instrument as _, debug, warn};
 
@@ -94,33 +95,18 @@ impl AcceptedStatus {
 /// Returns whether the API shows another phase, readiness, address, resize, allocation or container state
 /// than `status`. A pod that has ended in the API never differs, because its phase is final.
 pub(crate) fn differs(observed: &Pod, status: &PodStatus) -> bool {
+    #[expect(clippy::disallowed_fields, reason = "the status belongs to no pod yet")]
     fn pod_state(status: &PodStatus, with_amounts: bool) -> impl PartialEq {
-        let true_condition = |kind: &str| {
-            let mut conditions = status.conditions.iter().flatten();
-            conditions.find(|condition| condition.type_ == kind && condition.status == "True")
-        };
-        let is_ready = true_condition("Ready").is_some();
-        let resize_reasons =
-            RESIZE_CONDITIONS.map(|kind| true_condition(kind).map(|condition| &condition.reason));
+        let resize_reasons = RESIZE_CONDITIONS.map(|kind| Some(&status.condition_if(kind, "True")?.reason));
         let amounts = if with_amounts {
             amounts(&status.allocated_resources, &status.resources)
         } else {
             amounts(&None, &None)
         };
-        let containers = [
-            &status.init_container_statuses,
-            &status.container_statuses,
-            &status.ephemeral_container_statuses,
-        ];
-        let containers: Vec<_> = containers
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(container_state)
-            .collect();
+        let containers: Vec<_> = container_statuses(status).map(container_state).collect();
         (
             &status.phase,
-            is_ready,
+            status.is_ready(),
             resize_reasons,
             amounts,
             &status.pod_ip,
@@ -152,7 +138,7 @@ pub(crate) fn differs(observed: &Pod, status: &PodStatus) -> bool {
     };
     // A server that emulates a version before 1.36 drops the amounts of the pod as a whole.
     let with_amounts = shown.allocated_resources.is_some() || shown.resources.is_some();
-    ended(observed).is_none() && pod_state(shown, with_amounts) != pod_state(status, with_amounts)
+    !observed.has_ended() && pod_state(shown, with_amounts) != pod_state(status, with_amounts)
 }
 
 /// Returns the resource version, or 0, which is never later than a write of this agent.
@@ -187,21 +173,25 @@ const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 const CORRECTION_PAUSE: Duration = Duration::from_secs(1);
 
 impl DesiredStatus {
+    fn containers(&self) -> impl Iterator<Item = &Container> {
+        self.status
+            .iter()
+            .flat_map(|(pod, _)| pod.init_and_main_containers())
+    }
+
+    #[expect(clippy::disallowed_fields, reason = "the status belongs to no pod yet")]
+    fn phase(&self) -> Option<&str> {
+        self.status.as_ref()?.1.phase.as_deref()
+    }
+
     /// Returns the images that the pod's spec names.
     fn images(&self) -> impl Iterator<Item = &String> {
-        let spec = self.status.as_ref().and_then(|(pod, _)| pod.spec.as_ref());
-        spec.into_iter()
-            .flat_map(|spec| {
-                spec.containers
-                    .iter()
-                    .chain(spec.init_containers.iter().flatten())
-            })
-            .filter_map(|container| container.image.as_ref())
+        self.containers().filter_map(|container| container.image.as_ref())
     }
 
     fn has_readiness_probe(&self) -> bool {
-        let mut containers = self.status.iter().flat_map(|(pod, _)| init_and_main(pod));
-        containers.any(|container| container.readiness_probe.is_some())
+        self.containers()
+            .any(|container| container.readiness_probe.is_some())
     }
 
     fn is_of_job(&self) -> bool {
@@ -214,31 +204,32 @@ impl DesiredStatus {
 
     /// Returns whether the pod is running, and ends when its containers do.
     fn may_finish(&self) -> bool {
-        self.status.as_ref().is_some_and(|(pod, status)| {
-            let policy = pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
-            status.phase.as_deref() == Some("Running") && matches!(policy, Some("Never" | "OnFailure"))
-        })
+        let spec = self.status.as_ref().and_then(|(pod, _)| pod.spec.as_ref());
+        let policy = spec.and_then(|spec| spec.restart_policy.as_deref());
+        self.phase() == Some("Running") && matches!(policy, Some("Never" | "OnFailure"))
     }
 
     /// Returns whether the pod is starting without any error.
     fn is_starting(&self) -> bool {
-        let Some((_, status)) = self.status.as_ref().filter(|_| !self.finalize) else {
-            return false;
+        let is_creating = |state: &ContainerState| {
+            let reason = state
+                .waiting
+                .as_ref()
+                .and_then(|waiting| waiting.reason.as_deref());
+            matches!(reason, Some("ContainerCreating" | "PodInitializing"))
         };
-        let all = status
-            .container_statuses
-            .iter()
-            .chain(&status.init_container_statuses)
-            .flatten();
-        status.phase.as_deref() == Some("Pending")
-            && all.filter_map(|container| container.state.as_ref()).all(|state| {
-                state.waiting.as_ref().is_some_and(|waiting| {
-                    matches!(
-                        waiting.reason.as_deref(),
-                        Some("ContainerCreating" | "PodInitializing")
-                    )
-                })
-            })
+        let all = self.status.iter().flat_map(|(_, status)| {
+            status
+                .container_statuses
+                .iter()
+                .chain(&status.init_container_statuses)
+                .flatten()
+        });
+        !self.finalize
+            && self.phase() == Some("Pending")
+            && all
+                .filter_map(|container| container.state.as_ref())
+                .all(is_creating)
     }
 }
 
@@ -291,7 +282,7 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
                     // The pod is gone, and a server may refuse its status for ever.
                     Err(_) if receiver.has_changed().is_err() => return,
                     Err(error) => {
-                        warn!(pod = name(&pod), %error, "failed to publish pod status");
+                        warn!(%error, "failed to publish pod status");
                         tokio::time::sleep(backoff.next_jittered()).await;
                     }
                 }
@@ -334,11 +325,7 @@ async fn send(
         *published = PublishedStatus::Unknown;
         let version = match context.node.client.request_text(request).await {
             Ok(response) => {
-                debug!(
-                    pod = name(pod),
-                    phase = status.phase.as_deref(),
-                    "status published"
-                );
+                debug!(phase = wanted["phase"].as_str(), "status published");
                 version_in(&response).unwrap_or_else(|| version(pod))
             }
             // The pod is gone, so there is nothing to correct.

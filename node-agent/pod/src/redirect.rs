@@ -34,11 +34,7 @@ pub(crate) fn settings(context: &Context, pod: &Pod) -> Option<Redirect> {
 }
 
 fn has_listener(context: &Context, pod: &Pod) -> bool {
-    let of_pod = pod
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.security_context.clone())
-        .unwrap_or_default();
+    let of_pod = pod::security_context(pod);
     pod::containers(pod).into_iter().any(|(_, container)| {
         let own = container.security_context.unwrap_or_default();
         let is_default_on = false;

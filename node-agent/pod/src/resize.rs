@@ -3,8 +3,9 @@
 //! of its own follows the pod-level one.
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
+use skiff_objects::{Conditions as _, PodFacts as _};
 use skiff_pod_spec::{
-    pod::init_and_main,
+    pod::container_statuses,
     quantity,
     resources::{inherit_limits, pod_level},
 };
@@ -76,7 +77,7 @@ pub(crate) fn is_pod_changing(pod: &Pod, view: &View) -> bool {
 
 /// Returns the resources in a pod's spec.
 pub(crate) fn resources(pod: &Pod) -> Resources {
-    init_and_main(pod)
+    pod.init_and_main_containers()
         .map(|one| (one.name.clone(), one.resources.clone().unwrap_or_default()))
         .chain([(POD_LEVEL.to_owned(), pod_level(pod))])
         .collect()
@@ -112,14 +113,13 @@ pub(crate) fn with_resources(pod: &Pod, resources: &Resources) -> Pod {
 /// resize was pending or in progress, or came while no agent ran. After a reboot the `view` is empty, and
 /// only the status tells.
 pub(crate) fn before_resize(pod: &Pod, view: &View) -> Option<Pod> {
-    let status = pod.status.iter();
-    let mut conditions = status
-        .clone()
-        .flat_map(|status| status.conditions.iter().flatten());
-    let is_pending = conditions.any(|condition| condition.type_ == RESIZE_PENDING);
-    let trust_status = view.containers.is_empty() || is_pending;
+    let is_pending = pod.condition(RESIZE_PENDING).is_some();
+
     let whole = view.pod_level.clone().or_else(|| {
-        let status = pod.status.as_ref().filter(|_| view.containers.is_empty())?;
+        if !view.containers.is_empty() {
+            return None;
+        }
+        let status = pod.status.as_ref()?;
         let is_behind = status.start_time.is_some() && status.observed_generation < pod.metadata.generation;
         // A status without pod-level resources is an older agent's, unless a resize may have added them.
         status
@@ -128,15 +128,14 @@ pub(crate) fn before_resize(pod: &Pod, view: &View) -> Option<Pod> {
             .or((is_pending || is_behind).then(ResourceRequirements::default))
     });
     let whole = whole.map(|resources| (POD_LEVEL.to_owned(), resources));
-    let reported = status
-        .filter(|_| trust_status)
-        .flat_map(|status| {
-            status
-                .container_statuses
-                .iter()
-                .chain(&status.init_container_statuses)
-        })
-        .flatten()
+    let trusted_status = if view.containers.is_empty() || is_pending {
+        pod.status.as_ref()
+    } else {
+        None
+    };
+    let reported = trusted_status
+        .into_iter()
+        .flat_map(container_statuses)
         .filter_map(|container| Some((container.name.clone(), container.resources.clone()?)));
     let running = view
         .containers

@@ -9,7 +9,7 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
-use skiff_pod_spec::PodDirs;
+use skiff_pod_spec::{PodDirs, pod::container_statuses};
 use skiff_runtime::supervisor::{self, ContainerState, Exit};
 use skiff_support::Backoff;
 use skiff_tasks::offload::blocking;
@@ -159,13 +159,7 @@ fn take_over(view: &mut View, state: &ContainerState, messages: &mut Vec<Msg>) {
 /// reboot).
 pub(crate) fn recover_from_status(view: &mut View, pod: &Pod) {
     let Some(status) = &pod.status else { return };
-    let all = status
-        .container_statuses
-        .iter()
-        .chain(&status.init_container_statuses)
-        .chain(&status.ephemeral_container_statuses)
-        .flatten();
-    for known in all {
+    for known in container_statuses(status) {
         let Some(instance) = view.containers.get_mut(&known.name) else {
             continue;
         };

@@ -3,6 +3,7 @@
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
+use skiff_objects::PodFacts as _;
 use skiff_pod_network::PodAddress;
 use skiff_pod_spec::pod::{self, uid};
 use skiff_protocol::messages::StartFailure;
@@ -86,7 +87,7 @@ pub(crate) async fn create(
             .events
             .warn_pod(pod, cgroup::LIMITS_NOT_ENFORCED, message);
     }
-    let host_network = pod::host_network(pod);
+    let host_network = pod.uses_host_network();
     let cgroups = &context.config.cgroups;
     let run_dir = &context.config.dirs.run;
     let mut sandbox = supervisor::Sandbox {
@@ -168,7 +169,7 @@ pub(crate) async fn attach(
 ) -> Result<Option<PodAddress>, SandboxError> {
     let dirs = context.config.dirs.pod(pod);
     crate::confine::report(context, pod);
-    let ip = if pod::host_network(pod) {
+    let ip = if pod.uses_host_network() {
         None
     } else {
         let netns = handle.netns().map_err(SandboxError::NetworkNamespace)?;

@@ -12,6 +12,7 @@ use std::{
 
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
+use skiff_objects::PodFacts as _;
 use skiff_runtime::supervisor;
 use skiff_support::AtomicFile;
 use skiff_tasks::offload::in_place;
@@ -154,7 +155,7 @@ pub(crate) fn is_needed(pod: &Pod, view: &View) -> bool {
 /// Returns whether the `saved` version of a pod must be replaced with the `latest`. Of a pod that has ended,
 /// only the status and the deletion matter.
 pub(crate) fn is_outdated(saved: &Pod, latest: &Pod) -> bool {
-    if skiff_pod_spec::pod::ended(saved).is_none() {
+    if !saved.has_ended() {
         return saved != latest;
     }
     saved.status != latest.status || saved.metadata.deletion_timestamp != latest.metadata.deletion_timestamp
@@ -173,7 +174,7 @@ pub(crate) fn save(dir: &Path, pod: &Pod, view: &View, last: Option<u64>) -> Opt
     let bytes = serde_json::to_vec(&SavedPodRef { version, pod, view }).ok()?;
     // An exit that the API may not know yet should reach the disk soon, or a power loss would run the
     // container again.
-    let has_result = skiff_pod_spec::pod::ended(pod).is_none()
+    let has_result = !pod.has_ended()
         && view
             .containers
             .values()

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::RwLock;
+use skiff_objects::PodFacts as _;
 use tokio::sync::{mpsc, watch};
 
 use crate::{handle::Handle, message::Msg, model::View, probe::metrics::ProbeMetrics};
@@ -44,11 +45,7 @@ impl PodState {
 
     /// Waits until the API shows that the pod has ended.
     pub async fn end_reported(&self) {
-        let _ = self
-            .pod
-            .subscribe()
-            .wait_for(|pod| skiff_pod_spec::pod::ended(pod).is_some())
-            .await;
+        let _ = self.pod.subscribe().wait_for(|pod| pod.has_ended()).await;
     }
 
     /// Waits until this attempt of a container no longer runs.

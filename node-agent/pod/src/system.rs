@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
-use skiff_pod_spec::pod::{init_and_main, name, namespace, uid};
+use skiff_objects::PodFacts as _;
+use skiff_pod_spec::pod::{name, namespace, uid};
 use skiff_protocol::names::system_pod::Part;
 use tokio_util::sync::CancellationToken;
 
@@ -26,7 +27,9 @@ pub(crate) struct SystemPods(Mutex<BTreeMap<String, SystemPod>>);
 impl SystemPods {
     /// Records a version of a pod, and returns whether it is a system pod.
     pub fn note(&self, pod: &Pod) -> bool {
-        let images = init_and_main(pod).map(|container| container.image.as_deref().unwrap_or_default());
+        let images = pod
+            .init_and_main_containers()
+            .map(|container| container.image.as_deref().unwrap_or_default());
         let Some(part) = Part::of(namespace(pod), images) else {
             self.retain(|other| other != uid(pod));
             return false;

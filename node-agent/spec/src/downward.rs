@@ -2,8 +2,10 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use crate::{pod, quantity, resources::Capacity};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector};
+use skiff_objects::PodFacts as _;
+
+use crate::{pod, quantity, resources::Capacity};
 
 /// The reason that a downward API reference has no value.
 #[derive(Debug, thiserror::Error)]
@@ -121,7 +123,8 @@ pub fn resource(
         .filter(|name| !name.is_empty())
     {
         None => own,
-        Some(name) => pod::init_and_main(pod)
+        Some(name) => pod
+            .init_and_main_containers()
             .find(|container| container.name == name)
             .ok_or_else(|| Error::ContainerNotFound(name.to_owned()))?,
     };

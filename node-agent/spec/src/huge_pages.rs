@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::api::resource::Quantity};
+use skiff_objects::PodFacts as _;
 
-use crate::{pod::init_and_main, quantity};
+use crate::quantity;
 
 /// The start of the resources' names.
 pub const PREFIX: &str = "hugepages-";
@@ -31,7 +32,7 @@ impl Pool {
 /// Returns the huge page resources that a pod or any of its containers names. A request for huge pages always
 /// has a limit.
 pub fn named_by(pod: &Pod) -> BTreeSet<&str> {
-    init_and_main(pod)
+    pod.init_and_main_containers()
         .map(|container| &container.resources)
         .chain(pod.spec.iter().map(|spec| &spec.resources))
         .filter_map(|resources| resources.as_ref()?.limits.as_ref())

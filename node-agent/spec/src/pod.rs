@@ -2,7 +2,10 @@
 
 use std::borrow::Cow;
 
-use k8s_openapi::api::core::v1::{Container, ContainerPort, Pod, PodStatus};
+use k8s_openapi::api::core::v1::{
+    Container, ContainerPort, ContainerStatus, Pod, PodSecurityContext, PodStatus, Volume,
+};
+use skiff_objects::{ContainerFacts as _, PodFacts as _};
 
 /// The role of a container in its pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,14 +34,13 @@ pub fn each_container(pod: &Pod) -> impl Iterator<Item = (Kind, Cow<'_, Containe
 
 /// Returns the init containers and then the main containers of a pod, without the ephemeral ones.
 pub fn init_and_main(pod: &Pod) -> impl Iterator<Item = &Container> {
-    let specs = pod.spec.iter();
-    specs.flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers))
+    pod.init_and_main_containers()
 }
 
 /// Returns the ports of a pod's main containers and then of its sidecars. Those of other init containers do
 /// not count.
 pub fn ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
-    skiff_objects::PodFacts::pod_ports(pod)
+    pod.pod_ports()
 }
 
 /// Returns one container of a pod with its role, and copies no other.
@@ -55,8 +57,11 @@ fn containers_named(
         .iter()
         .flat_map(|spec| spec.init_containers.iter().flatten());
     let init = init.map(|container| {
-        let is_sidecar = container.restart_policy.as_deref() == Some("Always");
-        let kind = if is_sidecar { Kind::Sidecar } else { Kind::Init };
+        let kind = if container.is_sidecar() {
+            Kind::Sidecar
+        } else {
+            Kind::Init
+        };
         (kind, Cow::Borrowed(container))
     });
     let main = pod.spec.iter().flat_map(|spec| &spec.containers);
@@ -94,16 +99,38 @@ pub fn uid(pod: &Pod) -> &str {
 /// Returns the status of a pod whose phase in the API is terminal. That phase never changes, whatever is
 /// observed later.
 pub fn ended(pod: &Pod) -> Option<&PodStatus> {
-    let ended = |status: &&PodStatus| matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
-    pod.status.as_ref().filter(ended)
+    if pod.has_ended() {
+        pod.status.as_ref()
+    } else {
+        None
+    }
 }
 
 /// Whether the pod uses the host's network.
 pub fn host_network(pod: &Pod) -> bool {
-    pod.spec
-        .as_ref()
-        .and_then(|spec| spec.host_network)
-        .unwrap_or(false)
+    pod.uses_host_network()
+}
+
+/// Returns the volumes in the pod's spec.
+pub fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
+    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten())
+}
+
+/// Returns a copy of the pod's security context, which may be empty.
+pub fn security_context(pod: &Pod) -> PodSecurityContext {
+    let spec = pod.spec.as_ref();
+    spec.and_then(|spec| spec.security_context.clone())
+        .unwrap_or_default()
+}
+
+/// Returns the statuses of the init, the main and the ephemeral containers, in that order.
+pub fn container_statuses(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
+    let lists = [
+        &status.init_container_statuses,
+        &status.container_statuses,
+        &status.ephemeral_container_statuses,
+    ];
+    lists.into_iter().flatten().flatten()
 }
 
 /// Returns whether the pod asks for its own user namespace (`hostUsers: false`).

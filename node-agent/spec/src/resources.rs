@@ -6,8 +6,8 @@ use k8s_openapi::{
     api::core::v1::{Container, Pod, PodSpec, ResourceRequirements},
     apimachinery::pkg::api::resource::Quantity,
 };
-use skiff_objects::pod_resources;
 pub use skiff_objects::pod_resources::Bound;
+use skiff_objects::{PodFacts as _, pod_resources};
 
 use crate::{huge_pages::Pool, quantity};
 
@@ -55,11 +55,9 @@ pub fn qos(pod: &Pod) -> &'static str {
     let Some(spec) = &pod.spec else {
         return "BestEffort";
     };
-    let containers = spec
-        .containers
-        .iter()
-        .chain(spec.init_containers.iter().flatten());
-    let containers = containers.map(|container| container.resources.as_ref());
+    let containers = pod
+        .init_and_main_containers()
+        .map(|container| container.resources.as_ref());
     pod_resources::qos_class(spec.resources.as_ref(), containers, &0, effective)
 }
 

@@ -11,6 +11,7 @@ use std::{
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 use kube::ResourceExt as _;
 use skiff_netns_proxy::Protocol;
+use skiff_objects::ServiceFacts as _;
 use skiff_pod_network::aliases::{Aliases, MACHINE, SUBNET};
 use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 
@@ -128,10 +129,9 @@ fn backends(service: &Service, local: Option<&BTreeSet<String>>, nodes: &Nodes<'
 
 /// Whether a Service is a load balancer whose clients reach only the endpoints on the node that they enter.
 pub(super) fn is_local(service: &Service) -> bool {
-    service.spec.as_ref().is_some_and(|spec| {
-        spec.type_.as_deref() == Some("LoadBalancer")
-            && spec.external_traffic_policy.as_deref() == Some("Local")
-    })
+    let spec = service.spec.as_ref();
+    service.is_load_balancer()
+        && spec.and_then(|spec| spec.external_traffic_policy.as_deref()) == Some("Local")
 }
 
 /// Returns the names of the nodes on which a Service has a ready endpoint.

@@ -22,6 +22,7 @@ use kube::{
 };
 use skiff_netns_proxy::Protocol;
 use skiff_node_client::items;
+use skiff_objects::ServiceFacts as _;
 use skiff_protocol::{gateway::MARKER_SERVICE, names::load_balancer::DISABLED_MARKER};
 use skiff_support::{Backoff, chain};
 use skiff_traffic::Problems;
@@ -58,10 +59,7 @@ impl Demand {
         };
         self.gateway_marker = find(MARKER_SERVICE).cloned();
         self.is_balancer_disabled = find(DISABLED_MARKER).is_some();
-        services.retain(|service| {
-            let kind = service.spec.as_ref().and_then(|spec| spec.type_.as_deref());
-            matches!(kind, Some("NodePort" | "LoadBalancer"))
-        });
+        services.retain(|service| service.may_have_node_ports());
         services.sort_by_key(|service| (service.namespace(), service.name_any()));
         self.exposed = services;
     }

@@ -9,6 +9,7 @@ use std::{
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt as _;
 use skiff_netns_proxy::{self as proxy, Backend, Protocol};
+use skiff_objects::ServiceFacts as _;
 use skiff_protocol::gateway::SERVICE_ANNOTATION;
 use skiff_traffic::ports::{Greeting, Role};
 
@@ -245,8 +246,7 @@ fn of_node<'a>(
 
 /// Whether a Service is a load balancer. The ports of a Gateway's Service are opened with the Ingress's.
 fn is_balancer(service: &Service) -> bool {
-    let kind = service.spec.as_ref().and_then(|spec| spec.type_.as_deref());
-    kind == Some("LoadBalancer") && !service.annotations().contains_key(SERVICE_ANNOTATION)
+    service.is_load_balancer() && !service.annotations().contains_key(SERVICE_ANNOTATION)
 }
 
 /// Returns those of `nodes` whose addresses a load balancer shows.

@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::Pod;
 use skiff_image::{ImageStore, Survey};
 use skiff_image_pull::share::Cluster;
 use skiff_node_client::NodeContext;
+use skiff_objects::PodFacts as _;
 use skiff_pod::Pods;
 use skiff_pod_spec::pod;
 use skiff_support::chain;
@@ -130,7 +131,7 @@ impl ImageCollector {
     pub async fn remove_unused(&self, sleeping: SleepingImages, survey: Survey) {
         if self.pods.is_synced() {
             let mut active = self.pods.list();
-            active.retain(|pod| pod::ended(pod).is_none());
+            active.retain(|pod| !pod.has_ended());
             collect(self, &active, sleeping, survey, |_, _| EVERYTHING).await;
         }
     }
@@ -167,18 +168,9 @@ pub fn names(pod: &Pod) -> Vec<String> {
     let named = pod::containers(pod)
         .into_iter()
         .filter_map(|(_, container)| container.image);
-    let status = pod.status.iter();
-    let started = status.flat_map(|status| {
-        let lists = [
-            &status.init_container_statuses,
-            &status.container_statuses,
-            &status.ephemeral_container_statuses,
-        ];
-        lists.into_iter().flatten().flatten()
-    });
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let started = pod.status.iter().flat_map(pod::container_statuses);
     named
-        .chain(volumes.filter_map(|volume| volume.image.as_ref()?.reference.clone()))
+        .chain(pod::volumes(pod).filter_map(|volume| volume.image.as_ref()?.reference.clone()))
         .chain(started.map(|container| container.image_id.clone()))
         .collect()
 }

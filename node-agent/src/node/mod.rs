@@ -31,6 +31,7 @@ use serde_json::json;
 use skiff_image::ImageStore;
 use skiff_netns_proxy::succession::{self, Phase};
 use skiff_node_client::{NodeContext, retry};
+use skiff_objects::{Conditions as _, NodeFacts as _};
 use skiff_pod::Pods;
 use skiff_pod_network::{DualRange, HostRoutes};
 use skiff_protocol::{
@@ -100,12 +101,11 @@ async fn watch_node(reporter: Arc<Reporter>) {
     let api: Api<Node> = Api::all(reporter.node.client.clone());
     let config = watcher::Config::default().fields(&format!("metadata.name={}", reporter.node.name));
     let mut events = retry::watch(api, config);
-    let is_cordoned = |node: &Node| node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
     while let Some(event) = events.next().await {
         if let watcher::Event::Apply(node) | watcher::Event::InitApply(node) = event {
             let node = Arc::new(node);
             let before = reporter.node.object.send_replace(Some(Arc::clone(&node)));
-            match (before.as_deref().map(is_cordoned), is_cordoned(&node)) {
+            match (before.as_deref().map(Node::is_cordoned), node.is_cordoned()) {
                 (Some(false), true) => emit_status_event(&reporter, &node, "NodeNotSchedulable"),
                 (Some(true), false) => emit_status_event(&reporter, &node, "NodeSchedulable"),
                 _ => {}
@@ -139,7 +139,7 @@ async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkSt
     };
     info!(name = reporter.node.name, "node registered");
     let mut obstacles = reporter.node.readiness.reasons();
-    if node.status.as_ref().is_some_and(status::is_ready) {
+    if node.is_ready() {
         // A moment of NotReady would take the node's pods out of their Services.
         let started = async {
             let _ = state
@@ -235,7 +235,7 @@ async fn marked_unknown(own: &mut watch::Receiver<Option<Arc<Node>>>) -> NodeSta
     while own.changed().await.is_ok() {
         let node = own.borrow_and_update().clone();
         if let Some(status) = node.as_ref().and_then(|node| node.status.as_ref())
-            && status::has_ready_status(status, "Unknown")
+            && status.has_condition("Ready", "Unknown")
         {
             return status.clone();
         }
@@ -253,7 +253,7 @@ fn emit_transitions(reporter: &Reporter, node: &Node, before: Option<&NodeStatus
     for reason in status::pressures(before, status) {
         emit_status_event(reporter, node, &reason);
     }
-    match (before.is_some_and(status::is_ready), status::is_ready(status)) {
+    match (before.is_some_and(NodeStatus::is_ready), status.is_ready()) {
         (false, true) => emit_status_event(reporter, node, "NodeReady"),
         (true, false) => emit_status_event(reporter, node, "NodeNotReady"),
         _ => {}

@@ -36,8 +36,7 @@ pub(crate) async fn run(node: &NodeContext, pods: &Pods) {
 
 /// Returns whether a pod may be a CSI driver, which has to unpublish the volumes of the others.
 pub(crate) fn is_plugin(pod: &Pod) -> bool {
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    let mut sources = volumes.filter_map(|volume| volume.host_path.as_ref());
+    let mut sources = pod::volumes(pod).filter_map(|volume| volume.host_path.as_ref());
     sources.any(|source| Path::new(&source.path).starts_with(skiff_host_paths::KUBELET))
 }
 

@@ -12,6 +12,7 @@ use k8s_openapi::{
 };
 use serde_json::json;
 use skiff_image::Image;
+use skiff_objects::Conditions as _;
 use skiff_pod::{cgroup::swap, pressure::Condition};
 use skiff_pod_network::HostRoutes;
 use skiff_pod_spec::{huge_pages, quantity};
@@ -136,10 +137,7 @@ pub(super) fn status(
                 Some(false) => "False",
                 None => "Unknown",
             };
-            let before = old
-                .iter()
-                .flat_map(|old| old.conditions.iter().flatten())
-                .find(|old| old.type_ == observed.kind && old.status == status);
+            let before = old.and_then(|old| old.condition_if(observed.kind, status));
             NodeCondition {
                 type_: observed.kind.into(),
                 status: status.into(),
@@ -202,16 +200,10 @@ pub(super) fn patch(status: &NodeStatus, stored: Option<&NodeStatus>) -> serde_j
     if let Some(addresses) = body["status"]["addresses"].as_array_mut() {
         addresses.push(json!({"$patch": "replace"}));
     }
-    let has = |status: &NodeStatus, kind| {
-        status
-            .conditions
-            .iter()
-            .flatten()
-            .any(|known| known.type_ == kind)
-    };
+    let has = |status: &NodeStatus, kind: &str| status.condition(kind).is_some();
     let stale = [network::EGRESS, network::TUNNEL, network::OVERLAP]
         .into_iter()
-        .filter(|kind| stored.is_some_and(|stored| has(stored, *kind)) && !has(status, *kind));
+        .filter(|kind| stored.is_some_and(|stored| has(stored, kind)) && !has(status, kind));
     if let Some(conditions) = body["status"]["conditions"].as_array_mut() {
         conditions.extend(stale.map(|kind| json!({"type": kind, "$patch": "delete"})));
     }
@@ -285,32 +277,13 @@ fn system_info(version: &str, swap_bytes: i64, is_rootless: bool) -> NodeSystemI
     }
 }
 
-/// Returns whether the Ready condition is true.
-pub(super) fn is_ready(status: &NodeStatus) -> bool {
-    has_ready_status(status, "True")
-}
-
-pub(super) fn has_ready_status(status: &NodeStatus, wanted: &str) -> bool {
-    let mut conditions = status.conditions.iter().flatten();
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == wanted)
-}
-
 /// Returns the event reasons, such as `NodeHasDiskPressure`, of the pressure conditions whose status has
 /// changed.
 pub(super) fn pressures(before: Option<&NodeStatus>, now: &NodeStatus) -> Vec<String> {
-    let of = |status: &NodeStatus, kind: &str| {
-        let mut conditions = status.conditions.iter().flatten();
-        conditions
-            .find(|condition| condition.type_ == kind)
-            .map(|condition| condition.status.clone())
-    };
-    now.conditions
+    now.conditions()
         .iter()
-        .flatten()
         .filter(|condition| condition.type_.ends_with("Pressure"))
-        .filter(|condition| {
-            before.and_then(|before| of(before, &condition.type_)).as_ref() != Some(&condition.status)
-        })
+        .filter(|now| !before.is_some_and(|before| before.has_condition(&now.type_, &now.status)))
         .filter_map(|condition| {
             let reason = condition.reason.as_deref()?;
             Some(format!("Node{}", reason.strip_prefix("Kubelet")?))

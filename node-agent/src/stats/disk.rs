@@ -150,11 +150,10 @@ fn filesystem(dir: &Path) -> Option<Value> {
 
 /// Returns the `VolumeStats` of a pod's provisioned and CSI volumes, which the node measures anyway.
 fn claims(claim_stats: &Stats, pod: &Pod, now: Timestamp) -> Vec<Value> {
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    let stats = volumes.filter_map(|volume| {
+    let stats = pod::volumes(pod).filter_map(|volume| {
         let claim = match (&volume.persistent_volume_claim, &volume.ephemeral) {
             (Some(source), _) => Some(source.claim_name.clone()),
-            (None, Some(_)) => Some(format!("{}-{}", pod::name(pod), volume.name)),
+            (None, Some(_)) => Some(skiff_objects::ephemeral_claim_name(pod::name(pod), &volume.name)),
             (None, None) => None,
         };
         let namespace = pod::namespace(pod);

@@ -9,6 +9,7 @@ use std::{
 
 use jiff::Timestamp;
 use serde_json::Value;
+use skiff_objects::PodFacts as _;
 use skiff_pod::{
     Config, PodState, PodWorker,
     cgroup::{container_resources, pod_path, pod_resources},
@@ -152,7 +153,7 @@ impl Sampler {
         Some(PodUsage {
             cgroup: format!("/{}", pod_path(&config.dirs.run, &pod)),
             usage,
-            interfaces: match pod::host_network(&pod) {
+            interfaces: match pod.uses_host_network() {
                 true => Vec::new(),
                 false => host::interfaces(supervisor),
             },

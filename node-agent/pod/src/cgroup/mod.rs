@@ -8,7 +8,8 @@ use std::{fs, path::Path};
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use serde_json::{Value, json};
-use skiff_pod_spec::pod::{self, Kind, init_and_main, is_critical};
+use skiff_objects::PodFacts as _;
+use skiff_pod_spec::pod::{self, Kind, is_critical};
 use skiff_pod_spec::resources::{Bound, amount, pod_level, qos, request, requested, sum, with_pod_limits};
 use skiff_pod_spec::{Capacity, huge_pages, quantity};
 
@@ -246,7 +247,8 @@ pub(crate) fn unenforced_warning(pod: &Pod, support: &Support) -> Option<String>
 /// Names the limits a pod asks for that are not enforced here. Without a cgroup, [`crate::memory_limit`]
 /// enforces those of memory.
 fn unenforced<'a>(pod: &'a Pod, support: &Support) -> Vec<&'a str> {
-    let all: Vec<Option<&ResourceRequirements>> = init_and_main(pod)
+    let all: Vec<Option<&ResourceRequirements>> = pod
+        .init_and_main_containers()
         .map(|container| container.resources.as_ref())
         .chain(pod.spec.iter().map(|spec| spec.resources.as_ref()))
         .collect();
@@ -301,7 +303,7 @@ fn credited_memory(pod: &Pod, container: &Container) -> i64 {
         spec.overhead = None;
     }
     let unclaimed = whole.saturating_sub(requested(&containers_only, "memory")).max(0);
-    own.saturating_add(unclaimed / init_and_main(pod).count().max(1) as i64)
+    own.saturating_add(unclaimed / pod.init_and_main_containers().count().max(1) as i64)
 }
 
 #[cfg(test)]
@@ -389,7 +391,7 @@ mod tests {
             spec["containers"] = json!([with("a", "100"), with("b", "300")]);
             let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).expect("pod");
             let score = |container| oom_score_adj(&pod, container, 1000);
-            init_and_main(&pod).map(score).collect()
+            pod.init_and_main_containers().map(score).collect()
         };
         assert_eq!(scores(json!({})), [999, 900, 900, 700]);
         let pod_level = json!({"resources": {"requests": {"memory": "600"}}});
@@ -432,7 +434,7 @@ mod tests {
         };
         let limits = |pod: &Pod| {
             let own = |container: &Container| initial_resources(&support, &capacity, pod, container);
-            let first = init_and_main(pod).next().expect("container");
+            let first = pod.init_and_main_containers().next().expect("container");
             let other = Container::default();
             [
                 own(first),

@@ -2,9 +2,10 @@
 //! `pkg/kubelet/kuberuntime/kuberuntime_container_linux.go`.
 
 use k8s_openapi::api::core::v1::{Container, Pod};
+use skiff_objects::PodFacts as _;
 use skiff_pod_spec::{
     Capacity,
-    pod::{init_and_main, is_critical},
+    pod::is_critical,
     resources::{Bound, amount, qos, request},
 };
 
@@ -52,11 +53,14 @@ pub(crate) fn forbids_resize(support: &Support, before: &Pod, after: &Pod) -> bo
         cpu: false,
         memory: true,
     };
-    init_and_main(before).zip(init_and_main(after)).any(|(old, new)| {
-        memory_request(old) != memory_request(new)
-            && !change.restarts(old)
-            && (may_swap(support, before, old) || may_swap(support, after, new))
-    })
+    before
+        .init_and_main_containers()
+        .zip(after.init_and_main_containers())
+        .any(|(old, new)| {
+            memory_request(old) != memory_request(new)
+                && !change.restarts(old)
+                && (may_swap(support, before, old) || may_swap(support, after, new))
+        })
 }
 
 #[cfg(test)]
@@ -97,7 +101,7 @@ mod tests {
             ("8Gi", "9Gi", 2_000_000_000, 0),
         ] {
             let pod = pod(request, most, priority, "NotRequired");
-            let container = init_and_main(&pod).next().expect("container");
+            let container = pod.init_and_main_containers().next().expect("container");
             assert_eq!(limit(&support(true, true), &capacity, &pod, container), expected);
             assert_eq!(limit(&support(false, true), &capacity, &pod, container), 0);
         }

@@ -57,7 +57,7 @@ pub(super) async fn allocate(context: &Context, pod: &Pod, container: &Container
 }
 
 fn is_device_plugin(pod: &Pod, container: &Container) -> bool {
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let volumes = pod::volumes(pod);
     let sockets = Path::new("/var/lib/kubelet/device-plugins");
     volumes
         .filter(|volume| {

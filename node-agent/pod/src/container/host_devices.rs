@@ -7,7 +7,6 @@
 use std::{
     collections::BTreeSet,
     fs::{self, Metadata},
-    os::unix::fs::FileTypeExt as _,
     path::{Path, PathBuf},
 };
 
@@ -15,8 +14,12 @@ use k8s_openapi::api::core::v1::Container;
 use rustix::fs::{Access, access};
 use serde_json::Value;
 use skiff_devices::access_remedy;
+use skiff_formats::json::list;
 
-use super::devices::{RUNTIME_DEVICES, wanted};
+use super::{
+    devices::{RUNTIME_DEVICES, wanted},
+    host_groups::is_device,
+};
 
 /// The most paths that are inspected for one container.
 const MAX_PATHS: usize = 32;
@@ -57,7 +60,7 @@ pub(super) fn warnings(container: &Container, spec: &Value) -> Vec<String> {
 fn suspected(spec: &Value) -> BTreeSet<PathBuf> {
     let texts = ["args", "env"]
         .into_iter()
-        .flat_map(|field| items(&spec["process"][field]))
+        .flat_map(|field| list(&spec["process"], field))
         .filter_map(Value::as_str);
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"/._-".contains(c);
     let is_hosts = |word: &&str| {
@@ -68,7 +71,7 @@ fn suspected(spec: &Value) -> BTreeSet<PathBuf> {
     };
     let named = texts.flat_map(|text| text.split(is_separator)).filter(is_hosts);
     let mut paths: BTreeSet<_> = named.take(MAX_PATHS).map(PathBuf::from).collect();
-    let has_own_device = items(&spec["mounts"]).any(|mount| {
+    let has_own_device = list(spec, "mounts").iter().any(|mount| {
         let source = mount["source"].as_str().unwrap_or_default();
         is_hosts(&source)
     });
@@ -90,12 +93,12 @@ fn lacking(path: &Path, spec: &Value) -> Option<Metadata> {
             .as_str()
             .is_some_and(|listed| path == Path::new(listed))
     };
-    if items(&spec["mounts"]).any(covers) || items(&spec["linux"]["devices"]).any(is_listed) {
+    if list(spec, "mounts").iter().any(covers) || list(spec, "linux.devices").iter().any(is_listed) {
         return None;
     }
     // A device that cannot be inspected gets no warning.
     let file = fs::metadata(path).ok()?;
-    (file.file_type().is_char_device() || file.file_type().is_block_device()).then_some(file)
+    is_device(&file).then_some(file)
 }
 
 fn describe(container: &str, path: &Path, device: &Metadata) -> String {
@@ -109,10 +112,6 @@ fn describe(container: &str, path: &Path, device: &Metadata) -> String {
         text += &access_remedy(path, device);
     }
     text
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSecurityContext};
 use rustix::fs::{Access, access};
 use serde_json::Value;
 use skiff_devices::KEEP_GROUPS;
-use skiff_pod_spec::path;
+use skiff_pod_spec::{path, pod};
 use skiff_volume::Bind;
 
 use super::user::User;
@@ -104,7 +104,7 @@ fn host_paths<'a>(
     binds: &'a [Bind],
 ) -> impl Iterator<Item = (&'a str, &'a Bind)> {
     let is_host_path = |name: &str| {
-        let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        let mut volumes = pod::volumes(pod);
         volumes.any(|volume| volume.name == name && volume.host_path.is_some())
     };
     let mounts = container.volume_mounts.iter().flatten();

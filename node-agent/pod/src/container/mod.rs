@@ -238,11 +238,7 @@ fn build(
     let pod = &*request.pod;
     let container = &request.container;
     let dirs = context.config.dirs.pod(pod);
-    let pod_security = pod
-        .spec
-        .as_ref()
-        .and_then(|s| s.security_context.clone())
-        .unwrap_or_default();
+    let pod_security = pod::security_context(pod);
     let security = container.security_context.clone().unwrap_or_default();
 
     if args.is_empty() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
-use skiff_pod_spec::pod;
+use skiff_objects::PodFacts as _;
 use skiff_protocol::privileges::root_only_use;
 
 use crate::context::{Context, USE_A_ROOT_NODE};
@@ -11,7 +11,7 @@ use crate::context::{Context, USE_A_ROOT_NODE};
 /// Records an event if the container's privileges over the host have no effect on this node.
 pub(super) fn warn_if_limited(context: &Context, pod: &Pod, container: &Container) {
     // The network of a node that is a machine of its own belongs to its user namespace.
-    let has_hosts_network = pod::host_network(pod) && !context.config.paths.is_machine();
+    let has_hosts_network = pod.uses_host_network() && !context.config.paths.is_machine();
     if context.config.rootless
         && let Some(message) = warning(container, has_hosts_network)
     {

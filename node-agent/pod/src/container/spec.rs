@@ -4,6 +4,7 @@ use std::path::Path;
 
 use k8s_openapi::api::core::v1::{Container, Pod, SecurityContext};
 use serde_json::{Value, json};
+use skiff_objects::PodFacts as _;
 use skiff_pod_spec::pod;
 use skiff_volume::{Access, Bind, Propagation};
 
@@ -283,7 +284,7 @@ fn namespaces(input: &Input<'_>) -> Value {
     if !super::has_host_ipc(input.pod) {
         list.push("ipc");
     }
-    if !pod::host_network(input.pod) {
+    if !input.pod.uses_host_network() {
         list.push("network");
         list.push("uts");
     }
@@ -318,7 +319,7 @@ fn cgroup_access(input: &Input<'_>) -> Option<&'static str> {
 }
 
 fn has_host_sys(input: &Input<'_>) -> bool {
-    input.rootless && !input.is_machine && pod::host_network(input.pod)
+    input.rootless && !input.is_machine && input.pod.uses_host_network()
 }
 
 fn mounts(input: &Input<'_>, privileged: bool) -> Value {

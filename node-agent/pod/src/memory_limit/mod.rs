@@ -232,6 +232,7 @@ fn thread_cpu_time() -> Duration {
 mod tests {
     use jiff::Timestamp;
     use serde_json::{Value, from_value, json};
+    use skiff_objects::PodFacts as _;
 
     use super::*;
     use crate::model::{Instance, State};
@@ -257,7 +258,8 @@ mod tests {
             ..Instance::default()
         };
         View {
-            containers: pod::init_and_main(pod)
+            containers: pod
+                .init_and_main_containers()
                 .map(|container| (container.name.clone(), instance(container)))
                 .collect(),
             pod_level: Some(pod_level(pod)),
@@ -303,7 +305,9 @@ mod tests {
     #[test]
     fn a_resize_checks_only_the_limits_that_it_lowers() {
         let lowered = |old: &Pod, new: &Pod, name| {
-            let container = pod::init_and_main(new).find(|container| container.name == name);
+            let container = new
+                .init_and_main_containers()
+                .find(|container| container.name == name);
             numbers(Limits::lowered_by(new, &running(old), container))
         };
         assert_eq!(lowered(&pod(10, 20, 0), &pod(15, 20, 0), "a"), None);

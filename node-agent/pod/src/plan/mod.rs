@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Pod};
+use skiff_objects::{ContainerFacts as _, PodFacts as _};
 use skiff_pod_spec::pod::{self, Kind};
 
 use crate::{
@@ -157,7 +158,7 @@ pub(crate) fn is_replacing(pod: &Pod, view: &View) -> bool {
     if pod.metadata.deletion_timestamp.is_some() || view.failure.is_some() {
         return false;
     }
-    pod::init_and_main(pod).any(|container| {
+    pod.init_and_main_containers().any(|container| {
         let Some(instance) = view.containers.get(&container.name) else {
             return false;
         };
@@ -424,11 +425,10 @@ pub(crate) fn next_delay_s(previous_s: u32) -> u32 {
 }
 
 fn restart_policy<'a>(pod: &'a Pod, container: &'a Container) -> &'a str {
-    let of_pod = || pod.spec.as_ref()?.restart_policy.as_deref();
+    let pod_policy = || pod.spec.as_ref()?.restart_policy.as_deref();
     container
-        .restart_policy
-        .as_deref()
-        .or_else(of_pod)
+        .own_restart_policy()
+        .or_else(pod_policy)
         .unwrap_or("Always")
 }
 
@@ -438,20 +438,16 @@ pub(crate) fn restarts(pod: &Pod, container: &Container, ended: &Ended) -> bool 
     if ended.again || rule_action(container, ended).is_some() {
         return true;
     }
-    let init = spec
-        .init_containers
-        .iter()
-        .flatten()
-        .any(|c| c.name == container.name);
-    let main = spec.containers.iter().any(|c| c.name == container.name);
-    if !init && !main {
+    let is_this = |other: &Container| other.name == container.name;
+    let init = spec.init_containers.iter().flatten().any(is_this);
+    if !init && !spec.containers.iter().any(is_this) {
         return false;
     }
     match restart_policy(pod, container) {
         "Never" => false,
         "OnFailure" => ended.code != 0,
         // An init container that succeeded is done, unless it is a sidecar.
-        _ => !init || container.restart_policy.as_deref() == Some("Always") || ended.code != 0,
+        _ => !init || container.is_sidecar() || ended.code != 0,
     }
 }
 
@@ -467,7 +463,7 @@ pub(crate) fn is_ending(pod: &Pod, view: &View) -> bool {
 
 /// Returns whether the pod starts no more containers, regardless of deletion.
 fn is_over(pod: &Pod, view: &View, containers: &[(Kind, Container)]) -> bool {
-    view.failure.is_some() || pod::ended(pod).is_some() || completed(pod, view, containers)
+    view.failure.is_some() || pod.has_ended() || completed(pod, view, containers)
 }
 
 /// Returns whether every container has ended for good (a sidecar does not keep a pod alive), or an init

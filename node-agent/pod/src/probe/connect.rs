@@ -13,8 +13,8 @@ use k8s_openapi::{
 };
 use rustls::{ClientConfig, pki_types::ServerName};
 use skiff_netns_proxy::accept::{is_exhaustion, is_local_failure};
+use skiff_objects::PodFacts as _;
 use skiff_pod_network::PodNetwork;
-use skiff_pod_spec::pod;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::either::Either;
@@ -103,7 +103,7 @@ impl Client {
     pub fn of(context: &Context, pod: &Pod, ip: IpAddr) -> Self {
         Self {
             network: context.traffic.network_now(),
-            is_host_network: pod::host_network(pod),
+            is_host_network: pod.uses_host_network(),
             confined_at: crate::confine::is_confined(pod, &context.node.name).then_some(ip),
             tls: Arc::clone(&context.probe_tls),
         }

@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use skiff_netns_proxy::exposition::{Exposition, HistogramSample};
+use skiff_objects::PodFacts as _;
 use skiff_pod_spec::pod;
 
 /// Prometheus' default buckets, in seconds.
@@ -53,7 +54,7 @@ impl ProbeMetrics {
 
 /// Returns the series of the pods that have not ended, as Prometheus text.
 pub(crate) fn render(mut pods: Vec<(Arc<Pod>, ProbeMetrics)>) -> String {
-    pods.retain(|(pod, _)| pod::ended(pod).is_none());
+    pods.retain(|(pod, _)| !pod.has_ended());
     // Durations have no `pod_uid`, so those of a pod replace those of an older one with its name.
     pods.sort_by_key(|(pod, _)| pod.metadata.creation_timestamp.clone());
     let mut totals = Vec::new();

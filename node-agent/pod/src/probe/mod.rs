@@ -14,6 +14,7 @@ use k8s_openapi::{
     api::core::v1::{Container, GRPCAction, Pod, Probe},
     apimachinery::pkg::util::intstr::IntOrString,
 };
+use skiff_objects::PodFacts as _;
 use skiff_pod_spec::pod;
 use skiff_protocol::{events::Severity, messages::FailedProbe};
 use skiff_support::chain;
@@ -83,7 +84,7 @@ pub(crate) fn start(
     let span = tracing::info_span!("probe", container = target.container.name);
     let task = async move {
         // Without the network every probe would fail, and a container must not be killed for that.
-        if !pod::host_network(&target.pod) {
+        if !target.pod.uses_host_network() {
             target.context.traffic.network().await;
         }
         watch(&target, &probe, kind).await;

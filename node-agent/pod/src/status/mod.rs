@@ -10,6 +10,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::Time,
 };
+use skiff_objects::{ContainerFacts as _, PodFacts as _};
 use skiff_pod_network::PodAddress;
 use skiff_pod_spec::{
     pod::{self, Kind},
@@ -67,7 +68,7 @@ pub(crate) fn status(
         Sandbox::Ready(None) => host_ips.into(),
         // A terminated pod keeps its address in the status, because users look it up. Lookups by address skip
         // such pods.
-        Sandbox::Removing | Sandbox::Removed if pod::host_network(pod) => host_ips.into(),
+        Sandbox::Removing | Sandbox::Removed if pod.uses_host_network() => host_ips.into(),
         Sandbox::Removing | Sandbox::Removed => own(view.ip),
         _ => Vec::new(),
     };
@@ -77,8 +78,8 @@ pub(crate) fn status(
         list.sort_by(|a, b| a.name.cmp(&b.name));
         some(list)
     };
-    let (reason, message) = match (&view.failure, pod::ended(pod)) {
-        (None, Some(last)) => (last.reason.clone(), last.message.clone()),
+    let (reason, message) = match (&view.failure, &pod.status) {
+        (None, Some(last)) if pod.has_ended() => (last.reason.clone(), last.message.clone()),
         (failure, _) => failure.clone().map(<(String, String)>::from).unzip(),
     };
     let granted = match &view.resize_pending {
@@ -111,15 +112,21 @@ pub(crate) fn status(
     }
 }
 
+/// Returns the waiting reason of a container that has not started, although no step has failed.
+pub fn starting_reason(pod: &Pod) -> &'static str {
+    let init = pod.spec.as_ref().and_then(|spec| spec.init_containers.as_deref());
+    match init {
+        Some([_, ..]) => "PodInitializing",
+        _ => CREATING,
+    }
+}
+
 fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestamp) -> ContainerStatus {
     let fresh = Instance::default();
     let instance = view.containers.get(&container.name).unwrap_or(&fresh);
     let uid = pod::uid(pod);
     let id = |attempt| Some(model::container_id(uid, &container.name, attempt));
-    let has_init = pod
-        .spec
-        .as_ref()
-        .is_some_and(|spec| spec.init_containers.iter().flatten().count() > 0);
+
     let waiting = |reason: &str, message: Option<String>| ContainerState {
         waiting: Some(ContainerStateWaiting {
             reason: Some(reason.into()),
@@ -134,7 +141,7 @@ fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestam
             _ => instance.hold.as_ref(),
         },
     };
-    let begin = if has_init { "PodInitializing" } else { CREATING };
+    let begin = starting_reason(pod);
     let crash_loop = |seconds: u32| {
         waiting(
             "CrashLoopBackOff",
@@ -269,7 +276,7 @@ fn is_ready(pod: &Pod, container: &Container, instance: &Instance) -> bool {
         .spec
         .iter()
         .flat_map(|spec| spec.init_containers.iter().flatten())
-        .any(|c| c.name == container.name && container.restart_policy.as_deref() != Some("Always"));
+        .any(|c| c.name == container.name && !container.is_sidecar());
     if init {
         return instance.state.ended().is_some_and(|ended| ended.code == 0);
     }
@@ -300,9 +307,9 @@ fn duration(seconds: u32) -> String {
 }
 
 /// Source: Kubernetes, "Pod Lifecycle", pod phase.
-fn phase(pod: &Pod, view: &View, containers: &[(Kind, Container)], terminal: bool) -> &'static str {
+fn phase<'p>(pod: &'p Pod, view: &View, containers: &[(Kind, Container)], terminal: bool) -> &'p str {
     let deleting = plan::is_deleted(pod, view);
-    if pod::ended(pod).is_some() {
+    if pod.has_ended() {
         return previous_phase(pod);
     }
     if view.failure.is_some() {
@@ -368,11 +375,9 @@ fn phase(pod: &Pod, view: &View, containers: &[(Kind, Container)], terminal: boo
     "Running"
 }
 
-fn previous_phase(pod: &Pod) -> &'static str {
-    match pod.status.as_ref().and_then(|status| status.phase.as_deref()) {
-        Some("Running") => "Running",
-        Some("Failed") => "Failed",
-        Some("Succeeded") => "Succeeded",
+fn previous_phase(pod: &Pod) -> &str {
+    match pod.phase() {
+        phase if phase == "Running" || pod.has_ended() => phase,
         _ => "Pending",
     }
 }

@@ -1,3 +1,8 @@
+#![expect(
+    clippy::disallowed_fields,
+    reason = "these tests check a status without its pod"
+)]
+
 use serde_json::{Value, json};
 
 use super::*;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use skiff_objects::PodFacts as _;
 use skiff_pod_spec::{pod, resources::pod_level};
 use skiff_protocol::events::Severity;
 use tokio_util::sync::CancellationToken;
@@ -52,7 +53,7 @@ impl Worker {
             // Attaching again gives the same address; meanwhile the pod keeps what it has.
             self.view.sandbox = match self.view.ip {
                 Some(ip) => Sandbox::Ready(Some(ip)),
-                None if pod::host_network(&self.pod) => Sandbox::Ready(None),
+                None if self.pod.uses_host_network() => Sandbox::Ready(None),
                 None => Sandbox::Creating,
             };
             self.attach_sandbox(handle);
@@ -80,7 +81,7 @@ impl Worker {
 
     /// Fails a pod whose demands this node cannot meet.
     fn refuse(&mut self) {
-        if self.view.failure.is_some() || pod::ended(&self.pod).is_some() {
+        if self.view.failure.is_some() || self.pod.has_ended() {
             return;
         }
         let unsafe_sysctls = &self.context.config.allowed_unsafe_sysctls;

@@ -10,7 +10,6 @@ use std::{collections::BTreeMap, io, sync::Arc};
 
 use async_trait::async_trait;
 use futures::FutureExt as _;
-use k8s_openapi::api::core::v1::PodSpec;
 use skiff_node_client::NodeContext;
 use skiff_pod::{
     Handle, PodState, Pods, exec,
@@ -105,10 +104,6 @@ fn find(shared: &PodState, pod: &str, container: &str) -> Result<Instance, NodeE
     Ok(shared.view().containers.remove(container).unwrap_or_default())
 }
 
-fn has_init(spec: &PodSpec) -> bool {
-    spec.init_containers.iter().flatten().next().is_some()
-}
-
 fn failed(code: u16, message: String) -> NodeError {
     NodeError { code, message }
 }
@@ -140,22 +135,18 @@ impl Node for Streams {
         let dirs = self.pods.config().dirs.pod(&object);
         let path = |attempt| dirs.log(container, attempt);
         let waiting = || {
-            let text = format!("container \"{container}\" in pod \"{pod}\" is waiting to start");
             let hold = match &instance.image {
                 model::Image::Failed { hold, .. } => Some(hold),
                 model::Image::Pulling { hold, .. } => hold.as_ref(),
                 _ => instance.hold.as_ref(),
             };
-            match hold {
-                Some(hold) if hold.is_image_pull() => {
-                    failed(400, format!("{text}: trying and failing to pull image"))
-                }
-                Some(hold) => failed(400, format!("{text}: {}", hold.reason)),
-                None if object.spec.as_ref().is_some_and(has_init) => {
-                    failed(400, format!("{text}: PodInitializing"))
-                }
-                None => failed(400, format!("{text}: ContainerCreating")),
-            }
+            let reason = match hold {
+                Some(hold) if hold.is_image_pull() => "trying and failing to pull image",
+                Some(hold) => &hold.reason,
+                None => skiff_pod::starting_reason(&object),
+            };
+            let text = format!("container \"{container}\" in pod \"{pod}\" is waiting to start: {reason}");
+            failed(400, text)
         };
         let mut file = path(instance.attempt);
         let old = instance.attempt.checked_sub(1).map(path);
