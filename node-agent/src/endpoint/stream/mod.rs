@@ -1,6 +1,5 @@
 //! Logs, exec, attach and port-forward of this node's pods, for [`skiff_streaming`].
 
-mod counted;
 mod dial;
 mod listeners;
 mod session;
@@ -18,6 +17,7 @@ use skiff_pod::{
 use skiff_pod_network::CarryUntil;
 use skiff_pod_spec::pod;
 use skiff_runtime::supervisor::Exec;
+use skiff_socket::budget::{DESCRIPTORS, Holder, Permit, Pool};
 use skiff_streaming::{
     Destination, Duplex, ExecRequest, LogFiles, LogFormat, Node, NodeError, Session, monitoring::UsageFormat,
 };
@@ -25,14 +25,14 @@ use skiff_support::chain;
 use skiff_tasks::offload::on_path;
 use skiff_traffic::Traffic;
 use skiff_volume::Volumes;
-use tokio_util::sync::CancellationToken;
+use tokio_util::{io::InspectReader, sync::CancellationToken};
 
+use self::session::Control;
 pub use self::system::SystemLogs;
-use self::{
-    counted::{PER_SESSION, WithPermit, admit},
-    session::Control,
-};
 use crate::{Config, descriptors, node::configz, stats};
+
+/// The number of descriptors of an exec or an attachment: stdin, stdout and stderr.
+const PER_SESSION: usize = 3;
 
 /// The node's implementation of the streaming API.
 pub(crate) struct Streams {
@@ -102,6 +102,15 @@ fn find(shared: &PodState, pod: &str, container: &str) -> Result<Instance, NodeE
         ));
     }
     Ok(shared.view().containers.remove(container).unwrap_or_default())
+}
+
+/// Counts the descriptors of one stream against the share of its pod's namespace.
+fn admit(namespace: &str, count: usize) -> Result<Permit, NodeError> {
+    let permit = DESCRIPTORS.take(Pool::Streams, Holder::namespace_of(namespace), count);
+    permit.map_err(|error| {
+        let message = format!("too many streams to pods of namespace \"{namespace}\": {error}");
+        failed(503, message)
+    })
 }
 
 fn failed(code: u16, message: String) -> NodeError {
@@ -219,8 +228,18 @@ impl Node for Streams {
                 return Ok(session::refused(failed(500, text)));
             }
         };
-        let control = Control::exec(Arc::clone(&handle), id, exec, exit, request.tty);
-        let control = Box::new(WithPermit::new(control, permit));
+        let exit = exit.map(|exit| match exit {
+            Ok(exit) => Ok(exit.code),
+            Err(_) => Err(failed(500, "the container has exited".into())),
+        });
+        let control = Box::new(Control {
+            handle: Arc::clone(&handle),
+            id,
+            exec: Some(exec),
+            has_terminal: request.tty,
+            exit: exit.boxed().shared(),
+            _descriptors: permit,
+        });
         if request.tty {
             return session::open(streams, &request, control).map_err(internal_error);
         }
@@ -242,8 +261,9 @@ impl Node for Streams {
         let (shared, handle, attempt) = self.running(ns, pod, container, gone)?;
         let id = model::instance_id(container, attempt);
         let permit = admit(ns, PER_SESSION)?;
+        let target = id.clone();
         let streams = handle
-            .call(move |pod| pod.attach(&id))
+            .call(move |pod| pod.attach(&target))
             .await
             .map_err(internal_error)?;
         let specs = pod::containers(&shared.pod());
@@ -251,8 +271,17 @@ impl Node for Streams {
             .iter()
             .any(|(_, spec)| spec.name == container && spec.stdin_once == Some(true));
         let detached = CancellationToken::new();
-        let control = Control::attach(handle, shared, container.to_owned(), attempt, detached.clone());
-        let control = WithPermit::new(control, permit);
+        let stopped = shared.stopped(container.to_owned(), attempt);
+        // An attachment has no command that could fail: the pod's status reports how the container exited.
+        let exit = detached.clone().run_until_cancelled_owned(stopped).map(|_| Ok(0));
+        let control = Control {
+            handle,
+            id,
+            exec: None,
+            has_terminal: request.tty,
+            exit: exit.boxed().shared(),
+            _descriptors: permit,
+        };
         let mut session = session::open(streams, &request, Box::new(control)).map_err(internal_error)?;
         // The container's input stays open, so it will not end by itself: the end of the client's input
         // detaches, as in containerd.
@@ -273,9 +302,12 @@ impl Node for Streams {
     ) -> Result<Box<dyn Duplex>, NodeError> {
         let shared = self.pod(ns, pod)?;
         let permit = admit(ns, 1)?;
-        let visits = self.traffic.visit_pod(ns, pod, port);
+        let activity = self.traffic.visit_pod(ns, pod, port);
         let socket = dial::dial(&self.node, &self.traffic, &shared, to, port).await?;
-        Ok(Box::new(WithPermit::new(socket, (permit, visits))))
+        // The closure keeps both guards until the connection is dropped.
+        Ok(Box::new(InspectReader::new(socket, move |_| {
+            let _guards = (&permit, &activity);
+        })))
     }
 
     async fn packets(&self, from: &str, stream: Box<dyn Duplex>) -> Result<(), NodeError> {

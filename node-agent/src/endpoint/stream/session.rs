@@ -3,13 +3,12 @@
 use std::{io, os::fd::OwnedFd, sync::Arc};
 
 use async_trait::async_trait;
-use skiff_pod::{Fd, Handle, PodState, exec::Output, model::instance_id};
-use skiff_runtime::supervisor::{Exit, Streams};
+use futures::future::{BoxFuture, Shared};
+use skiff_pod::{Fd, Handle, exec::Output};
+use skiff_runtime::supervisor::Streams;
+use skiff_socket::budget::Permit;
 use skiff_streaming::{ExecRequest, NodeError, Session, SessionControl};
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    sync::{Mutex, oneshot},
-};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::{io::InspectWriter, sync::CancellationToken};
 
 /// Opens a session with the streams that the client requested.
@@ -27,9 +26,9 @@ pub(super) fn open(
     };
     let stdin = stdin.map(Fd::new).transpose()?;
     let read = |fd: Option<OwnedFd>, wanted: bool| -> io::Result<Option<Box<dyn AsyncRead + Send + Unpin>>> {
-        match fd.filter(|_| wanted) {
-            Some(fd) => Ok(Some(Box::new(Fd::new(fd)?))),
-            None => Ok(None),
+        match fd {
+            Some(fd) if wanted => Ok(Some(Box::new(Fd::new(fd)?))),
+            _ => Ok(None),
         }
     };
     Ok(Session {
@@ -104,71 +103,15 @@ impl SessionControl for RefusedSession {
 
 /// Control of an exec or an attachment.
 pub(super) struct Control {
-    handle: Arc<Handle>,
-    id: String,
-    kind: Kind,
-}
-
-enum Kind {
-    Exec {
-        exec: u64,
-        exit: Mutex<ExitState>,
-        tty: bool,
-    },
-    Attach {
-        shared: Arc<PodState>,
-        container: String,
-        attempt: u32,
-        detached: CancellationToken,
-    },
-}
-
-/// The exit status of an exec.
-enum ExitState {
-    Awaited(oneshot::Receiver<Exit>),
-    /// The exit code, or `None` if the container exited first.
-    Exited(Option<i32>),
-}
-
-impl Control {
-    /// Controls an exec.
-    pub fn exec(
-        handle: Arc<Handle>,
-        id: String,
-        exec: u64,
-        exit: oneshot::Receiver<Exit>,
-        tty: bool,
-    ) -> Self {
-        Self {
-            handle,
-            id,
-            kind: Kind::Exec {
-                exec,
-                exit: Mutex::new(ExitState::Awaited(exit)),
-                tty,
-            },
-        }
-    }
-
-    /// Controls an attachment to a container's main process.
-    pub fn attach(
-        handle: Arc<Handle>,
-        shared: Arc<PodState>,
-        container: String,
-        attempt: u32,
-        detached: CancellationToken,
-    ) -> Self {
-        Self {
-            handle,
-            id: instance_id(&container, attempt),
-            kind: Kind::Attach {
-                shared,
-                container,
-                attempt,
-                detached,
-            },
-        }
-    }
+    pub handle: Arc<Handle>,
+    /// The ID of the container's instance.
+    pub id: String,
+    /// The supervisor's number for the command; `None` for an attachment.
+    pub exec: Option<u64>,
+    pub has_terminal: bool,
+    /// The exit code. The future is shared, because a wait may be cancelled and repeated.
+    pub exit: Shared<BoxFuture<'static, Result<i32, NodeError>>>,
+    pub _descriptors: Permit,
 }
 
 #[async_trait]
@@ -176,10 +119,7 @@ impl SessionControl for Control {
     fn resize(&self, columns: u16, rows: u16) {
         let handle = Arc::clone(&self.handle);
         let id = self.id.clone();
-        let exec = match &self.kind {
-            Kind::Exec { exec, .. } => Some(*exec),
-            Kind::Attach { .. } => None,
-        };
+        let exec = self.exec;
         tokio::spawn(async move {
             // The process may have exited, which `wait` reports.
             let _ = handle.call(move |pod| pod.resize(&id, exec, columns, rows)).await;
@@ -187,42 +127,15 @@ impl SessionControl for Control {
     }
 
     async fn wait(&self) -> Result<i32, NodeError> {
-        let ended = || NodeError {
-            code: 500,
-            message: "the container has exited".into(),
-        };
-        match &self.kind {
-            Kind::Exec { exit, .. } => {
-                // The future may be cancelled, and `wait` called again.
-                let mut exit = exit.lock().await;
-                if let ExitState::Awaited(receiver) = &mut *exit {
-                    *exit = ExitState::Exited(receiver.await.ok().map(|exit| exit.code));
-                }
-                match &*exit {
-                    ExitState::Exited(Some(code)) => Ok(*code),
-                    _ => Err(ended()),
-                }
-            }
-            // An attachment has no command that could fail: the pod's status reports how the container
-            // exited.
-            Kind::Attach {
-                shared,
-                container,
-                attempt,
-                detached,
-            } => {
-                detached
-                    .run_until_cancelled(Arc::clone(shared).stopped(container.clone(), *attempt))
-                    .await;
-                Ok(0)
-            }
-        }
+        self.exit.clone().await
     }
 
     fn close(&self) {
         // Without a terminal the command keeps running, as with other runtimes; closing a terminal hangs it
         // up.
-        if let Kind::Exec { exec, tty: true, .. } = self.kind {
+        if self.has_terminal
+            && let Some(exec) = self.exec
+        {
             let handle = Arc::clone(&self.handle);
             tokio::spawn(async move {
                 // The command may have exited already.
