@@ -90,7 +90,7 @@ pub(crate) async fn run(
         .with_peers(Arc::new(Cluster(Arc::clone(&node))))
         .with_listener_check(Arc::new(registry_check::InAgent(traffic.clone())));
     if config.machine.is_some() {
-        let files = crate::node_files::of_machine(&config.paths());
+        let files = crate::node_files::below(&config.paths().root());
         images = images.with_node_files(files.context("open the node's file tree")?);
     }
     let capacity = host::capacity(&config.data_dir, config.max_pods);
@@ -130,13 +130,8 @@ pub(crate) async fn run(
         traffic: traffic.clone(),
         volumes: volumes.clone(),
     };
-    let pods = Pods::start(
-        config.pods(entered, capacity, cgroups, init.as_ref().map(|init| init.pid)),
-        dependencies,
-        saved,
-        &tasks,
-    )
-    .context("set up TLS for probes")?;
+    let pod_config = config.pods(entered, capacity, cgroups, init.as_ref().map(|init| init.pid));
+    let pods = Pods::start(pod_config, dependencies, saved, &tasks);
     let thresholds = config.eviction.hard.clone();
     let data_dir = pods.config().dirs.data.clone();
     let floor = move || thresholds.floor(&data_dir);
@@ -153,7 +148,7 @@ pub(crate) async fn run(
     let running_traffic =
         traffic_starter.start(move || local_pods.list(), move || listing.is_synced(), handover);
     let reporter = Reporter {
-        config: config.registration(),
+        config: config.clone(),
         node: Arc::clone(&node),
         pods: pods.clone(),
         images,
@@ -240,16 +235,8 @@ async fn init_failure(init: Option<crate::machine::Init>) -> anyhow::Error {
 /// Starts eviction, image garbage collection and the holder of cluster images, which all spare the images in
 /// use. The holder serves until it is dropped.
 fn start_reclaiming(config: &Config, collector: ImageCollector, tasks: &Tasks) -> Arc<Holder> {
-    let ImageCollector {
-        node, pods, images, ..
-    } = collector.clone();
-    eviction::start(
-        config.eviction.clone(),
-        Arc::clone(&node),
-        pods,
-        collector.clone(),
-        tasks,
-    );
+    eviction::start(config.eviction.clone(), collector.clone(), tasks);
+    let ImageCollector { node, images, .. } = collector.clone();
     let users = collector.clone();
     let holder = Holder::start(Cluster(node), images, move || users.in_use());
     tasks.spawn_until_stop(collector.run());

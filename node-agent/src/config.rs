@@ -6,12 +6,12 @@ use skiff_host_paths::HostPaths;
 use skiff_pod::cgroup;
 use skiff_pod_network::{DualRange, EgressMode, local_addresses};
 use skiff_pod_spec::{Capacity, NodeDirs};
-use skiff_traffic::{DiskFloor, DiskSpace, IngressConfig, LoopbackConfig, OwnPorts};
+use skiff_traffic::{IngressConfig, LoopbackConfig, OwnPorts};
 
 use crate::{
     endpoint::kubelet::KubeletConfig,
     enter::EnteredNamespaces,
-    node::{Registration, eviction::EvictionConfig, taint::Taint},
+    node::{eviction::EvictionConfig, taint::Taint},
 };
 
 /// Settings of the agent.
@@ -161,12 +161,8 @@ impl Config {
     fn user_cache(&self) -> Option<skiff_image::UserCache> {
         let mut cache = self.image_cache.clone()?;
         let mut dirs = self.data_dir.ancestors();
-        let disk = dirs.find_map(|dir| nix::sys::statvfs::statvfs(dir).ok())?;
-        let size = DiskSpace {
-            bytes: disk.blocks().saturating_mul(disk.fragment_size()),
-            inodes: disk.files(),
-        };
-        cache.eviction_floor = DiskFloor::of(&self.eviction.hard, size).bytes;
+        let dir = dirs.find(|dir| nix::sys::statvfs::statvfs(*dir).is_ok())?;
+        cache.eviction_floor = self.eviction.hard.floor(dir).bytes;
         Some(cache)
     }
 
@@ -256,15 +252,6 @@ impl Config {
             allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.clone(),
             seccomp_default: self.seccomp_default,
             has_system_pods: self.system_logs.is_some(),
-        }
-    }
-
-    pub(crate) fn registration(&self) -> Registration {
-        Registration {
-            labels: self.labels.clone(),
-            taints: self.taints.clone(),
-            cluster_cidr: self.cluster_cidr,
-            service_cidr: self.service_cidr,
         }
     }
 }

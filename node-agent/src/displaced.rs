@@ -7,18 +7,17 @@
 //! Volumes and images stay. The file concerns one key, so a join with a new key makes the machine a node
 //! again.
 
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{fs, io, path::Path, time::Duration};
 
 use anyhow::Context as _;
 use futures::future::join_all;
 use kube::Client;
 use serde::{Deserialize, Serialize};
 use skiff_pod::{PodWorker, Pods, model::Sandbox};
-use skiff_support::AtomicFile;
+use skiff_support::{
+    AtomicFile,
+    versioned::{Format, FormatError},
+};
 use skiff_tasks::Tasks;
 use skiff_traffic::Traffic;
 use tokio::{
@@ -33,7 +32,10 @@ use crate::{Config, Handover, Stage};
 /// The reason in the server's 401 answer to a displaced node. No other refusal is definite.
 const REASON: &str = "NodeDisplaced";
 const FILE: &str = "displaced.json";
-const VERSION: u32 = 1;
+const FORMAT: Format = Format {
+    version: 1,
+    remedy: "remove it, and the agent asks the server again",
+};
 /// The shortest time between two requests to the server, and the timeout of each.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 const ASK_TIMEOUT: Duration = Duration::from_secs(15);
@@ -49,51 +51,23 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
      from the data directory and join with a new key"
 )]
 pub struct Displaced {
-    version: u32,
     /// The name that was lost.
     pub node: String,
     key: String,
-}
-
-/// The reason that the record cannot be read.
-#[derive(Debug, thiserror::Error)]
-pub enum DisplacedError {
-    /// Reading failed.
-    #[error("read {path:?}")]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
-    /// The content is not a record of this release.
-    #[error("{path:?} is corrupt or from a newer skiff; remove it, and the agent asks the server again")]
-    Format {
-        /// The file.
-        path: PathBuf,
-    },
 }
 
 impl Displaced {
     /// Reads the record in the agent's data directory; `None` unless it concerns `key`.
     ///
     /// # Errors
-    /// See [`DisplacedError`]. The caller must not run pods then.
-    pub fn read(data_dir: &Path, key: &str) -> Result<Option<Self>, DisplacedError> {
-        let path = data_dir.join(FILE);
-        let bytes = match fs::read(&path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(source) => return Err(DisplacedError::Read { path, source }),
-        };
-        match serde_json::from_slice::<Self>(&bytes) {
-            Ok(record) if record.version == VERSION => Ok(Some(record).filter(|record| record.key == key)),
-            _ => Err(DisplacedError::Format { path }),
-        }
+    /// Fails if the file cannot be read, or is corrupt or newer. The caller must not run pods then.
+    pub fn read(data_dir: &Path, key: &str) -> Result<Option<Self>, FormatError> {
+        let record: Option<Self> = FORMAT.read(&data_dir.join(FILE))?;
+        Ok(record.filter(|record| record.key == key))
     }
 
     fn write(&self, data_dir: &Path) -> io::Result<()> {
-        AtomicFile::new(&data_dir.join(FILE)).write(serde_json::to_vec(self)?)
+        AtomicFile::new(&data_dir.join(FILE)).write(FORMAT.encode(self))
     }
 
     /// Removes what an interrupted agent left of its pods, then idles until a signal. Must be called before
@@ -160,7 +134,6 @@ pub(crate) async fn confirmed(client: &Client, unauthorized: &Notify) {
 /// exit with.
 pub(crate) async fn leave(config: &Config, pods: &Pods, traffic: &Traffic, tasks: &Tasks) -> anyhow::Error {
     let displaced = Displaced {
-        version: VERSION,
         node: config.node_name.clone(),
         key: config.key.clone(),
     };

@@ -58,7 +58,7 @@ use tracing::error;
 pub use self::{
     clean::{Stopping, clean},
     config::Config,
-    displaced::{Displaced, DisplacedError},
+    displaced::Displaced,
     endpoint::{
         kubelet::{KubeletConfig, KubeletPort},
         stream::SystemLogs,
@@ -239,14 +239,11 @@ fn lock_run_dir(run_dir: &std::path::Path) -> anyhow::Result<std::fs::File> {
 /// first, where the owners of files in layers exist. Must be called before any thread is started.
 pub fn open_images(config: &Config) -> anyhow::Result<skiff_image::ImageStore> {
     let entered = enter::enter(&config.run_dir).context("enter the agent's namespaces")?;
-    let check = registry_check::BesideAgent {
-        data_dir: config.data_dir.clone(),
-        lock: config.run_dir.join(LOCK_FILE),
-    };
+    let check = registry_check::BesideAgent::new(config);
     let mut images = config.images(entered);
     // A command pulls for the user who runs it, and not for a pod.
     images.user_files.sharing = skiff_image::LoginSharing::All;
-    Ok(skiff_image::ImageStore::open(images)?.with_listener_check(std::sync::Arc::new(check)))
+    Ok(skiff_image::ImageStore::open(images)?.with_listener_check(check))
 }
 
 /// Opens the store of a running machine for pulls as its pods make them: in its network, with its files, and
@@ -258,14 +255,9 @@ pub fn open_images_of_machine(config: &Config) -> anyhow::Result<skiff_image::Im
     let files = node_files::below(&machine::root(&config.run_dir)?).context("open the node's file tree")?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     network.enter()?;
-    let check = registry_check::BesideAgent {
-        data_dir: config.data_dir.clone(),
-        lock: config.run_dir.join(LOCK_FILE),
-    };
+    let check = registry_check::BesideAgent::new(config);
     let store = skiff_image::ImageStore::open(config.images(enter::entered(user)))?;
-    Ok(store
-        .with_node_files(files)
-        .with_listener_check(std::sync::Arc::new(check)))
+    Ok(store.with_node_files(files).with_listener_check(check))
 }
 
 /// Moves an ordinary user's process into a new user namespace with the agent's id mapping, where files have

@@ -3,17 +3,11 @@
 use std::{fs::File, io, os::fd::AsFd as _, path::Path};
 
 use rustix::fs::{Mode, OFlags};
-use skiff_host_paths::HostPaths;
 use skiff_image::NodeFiles;
 use skiff_sys::path::open_in_root;
 
-/// Returns the files of a machine. The kernel resolves each path within the node's tree, which has all the
-/// node's mounts. So a link that a pod swaps in cannot lead to the user's own logins.
-pub(crate) fn of_machine(paths: &HostPaths) -> io::Result<NodeFiles> {
-    below(&paths.root())
-}
-
-/// Returns the files of the machine whose tree is at `root`.
+/// Returns the files of the machine whose tree is at `root`. The kernel resolves each path within that tree,
+/// which has all the node's mounts. So a link that a pod swaps in cannot lead to the user's own logins.
 pub(crate) fn below(root: &Path) -> io::Result<NodeFiles> {
     let root = File::open(root)?;
     Ok(NodeFiles::new(move |path| {

@@ -1,6 +1,6 @@
 //! Lets image pulls ask the table of ports who listens at a registry's address.
 
-use std::{error::Error, fs::File, io, net::SocketAddr, path::PathBuf, time::Instant};
+use std::{error::Error, fs::File, io, net::SocketAddr, path::PathBuf, sync::Arc, time::Instant};
 
 use skiff_image::ListenerCheck;
 use skiff_traffic::{Traffic, ports::check_saved_registry};
@@ -22,12 +22,19 @@ impl ListenerCheck for InAgent {
 
 /// The check of a command's pulls, which goes by the holders that the agent has saved.
 pub(crate) struct BesideAgent {
-    pub data_dir: PathBuf,
+    data_dir: PathBuf,
     /// The file that a running agent keeps locked.
-    pub lock: PathBuf,
+    lock: PathBuf,
 }
 
 impl BesideAgent {
+    pub fn new(config: &crate::Config) -> Arc<Self> {
+        Arc::new(Self {
+            data_dir: config.data_dir.clone(),
+            lock: config.run_dir.join(crate::LOCK_FILE),
+        })
+    }
+
     fn is_agent_running(&self) -> io::Result<bool> {
         match File::open(&self.lock) {
             // A lock that fails for any reason counts as held, so that the check is made.

@@ -5,7 +5,11 @@ use std::{io, sync::Arc};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use tracing::debug;
 
-use crate::{cgroup, context::Context, handle::Handle};
+use crate::{
+    cgroup,
+    context::{Config, Context},
+    handle::Handle,
+};
 
 /// The reason that a resize was not applied.
 #[derive(Debug, thiserror::Error)]
@@ -28,16 +32,16 @@ pub(crate) async fn resize(
     id: String,
     pod_follows: bool,
 ) -> Result<(), ResizeError> {
-    if !context.config.cgroups.any {
+    let Config {
+        cgroups, capacity, ..
+    } = &context.config;
+    if !cgroups.any {
         return Ok(());
     }
-    let whole = cgroup::as_update(
-        &context.config.cgroups,
-        cgroup::pod_resources(&context.config.cgroups, pod),
-    );
+    let whole = cgroup::as_update(cgroups, cgroup::pod_resources(cgroups, pod));
     let own = cgroup::as_update(
-        &context.config.cgroups,
-        cgroup::resizable_resources(&context.config.cgroups, &context.config.capacity, pod, container),
+        cgroups,
+        cgroup::resizable_resources(cgroups, capacity, pod, container),
     );
     let changed = handle.call(move |pod| {
         // Grow the pod first, but shrink the container first: the kernel refuses the other order.
@@ -57,13 +61,11 @@ pub(crate) async fn resize_pod(
     pod: &Pod,
     handle: &Arc<Handle>,
 ) -> Result<(), ResizeError> {
-    if !context.config.cgroups.any {
+    let cgroups = &context.config.cgroups;
+    if !cgroups.any {
         return Ok(());
     }
-    let whole = cgroup::as_update(
-        &context.config.cgroups,
-        cgroup::pod_resources(&context.config.cgroups, pod),
-    );
+    let whole = cgroup::as_update(cgroups, cgroup::pod_resources(cgroups, pod));
     handle
         .call(move |pod| pod.update_pod(&whole))
         .await

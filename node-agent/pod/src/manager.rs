@@ -63,15 +63,7 @@ pub struct Pods {
 
 impl Pods {
     /// Starts running pods. Saved pods are adopted at once, without waiting for the API.
-    ///
-    /// # Errors
-    /// Fails if the TLS provider has no protocol version for probes.
-    pub fn start(
-        config: Config,
-        with: Dependencies,
-        saved: Vec<SavedPod>,
-        tasks: &Tasks,
-    ) -> Result<Self, rustls::Error> {
+    pub fn start(config: Config, with: Dependencies, saved: Vec<SavedPod>, tasks: &Tasks) -> Self {
         let context = Arc::new(Context {
             config,
             node: with.node,
@@ -101,14 +93,12 @@ impl Pods {
         }
         for SavedPod { mut pod, view } in saved {
             confine::apply(&context, &mut pod, None);
-            let uid = uid(&pod).to_owned();
-            let running = worker::start(Arc::clone(&context), Arc::new(pod), view, done.clone());
-            manager.pods.write().insert(uid, running);
+            manager.start_worker(pod, view, &done);
         }
         let first_list = context.node.readiness.require("Pods");
         let task = manager.clone().run(first_list, leftovers, done, finished);
         tasks.spawn_essential("pods", task);
-        Ok(manager)
+        manager
     }
 
     /// Returns the settings that the pods were started with.
@@ -147,18 +137,14 @@ impl Pods {
     /// Returns the pod with this name; the newest, if an older one is still terminating.
     pub fn find(&self, ns: &str, pod: &str) -> Option<Arc<PodState>> {
         let pods = self.pods.read();
-        let mut found: Vec<_> = pods
-            .values()
-            .filter(|running| {
-                let object = running.state.pod.borrow();
-                namespace(&object) == ns && name(&object) == pod
-            })
-            .collect();
-        found.sort_by_key(|running| {
-            let object = running.state.pod.borrow();
-            object.metadata.creation_timestamp.as_ref().map(|time| time.0)
+        let states = pods.values().map(|worker| &worker.state);
+        let named = states.filter(|state| {
+            let object = state.pod.borrow();
+            namespace(&object) == ns && name(&object) == pod
         });
-        found.last().map(|running| Arc::clone(&running.state))
+        named
+            .max_by_key(|state| state.pod().metadata.creation_timestamp.clone())
+            .cloned()
     }
 
     /// Returns the system pod with this name.
@@ -181,11 +167,8 @@ impl Pods {
 
     /// Returns all pods as the API has them.
     pub fn list(&self) -> Vec<Arc<Pod>> {
-        self.pods
-            .read()
-            .values()
-            .map(|running| Arc::clone(&running.state.pod.borrow()))
-            .collect()
+        let workers = self.pods.read();
+        workers.values().map(|worker| worker.state.pod()).collect()
     }
 
     /// Returns the workers of all pods.
@@ -274,7 +257,7 @@ impl Pods {
                     self.system.retain(|other| other != uid(&pod));
                     context.allocations.release(uid(&pod));
                     if let Some(running) = self.pods.read().get(uid(&pod)) {
-                        let _ = running.sender.send(Msg::Gone);
+                        running.remove();
                     } else {
                         leftovers.remove(context, |other| other == uid(&pod));
                     }
@@ -355,7 +338,7 @@ impl Pods {
         for (uid, running) in self.pods.read().iter() {
             if !listed.contains(uid) {
                 self.context.allocations.release(uid);
-                let _ = running.sender.send(Msg::Gone);
+                running.remove();
             }
         }
     }

@@ -202,19 +202,18 @@ pub(crate) async fn attach(
 pub(crate) async fn tear_down(context: &Context, pod: &Pod, handle: Option<Arc<Handle>>) {
     let dirs = context.config.dirs.pod(pod);
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
-    if let Some(handle) = handle {
-        while let Err(error) = handle.call(supervisor::Pod::stop).await {
-            // A supervisor that is already gone counts as stopped.
-            if supervisors::may_have_processes(&dirs.run) && may_be_running(&error) {
-                warn!(%error, "failed to stop a supervisor");
-                let text = format!("Cannot stop the pod sandbox, will retry: {error}");
-                context.node.events.warn_pod(pod, "FailedKillPod", text);
-                tokio::time::sleep(backoff.next_delay()).await;
-                continue;
-            }
-            break;
-        }
+    // A supervisor that is already gone counts as stopped.
+    while let Some(handle) = &handle
+        && let Err(error) = handle.call(supervisor::Pod::stop).await
+        && supervisors::may_have_processes(&dirs.run)
+        && may_be_running(&error)
+    {
+        warn!(%error, "failed to stop a supervisor");
+        let text = format!("Cannot stop the pod sandbox, will retry: {error}");
+        context.node.events.warn_pod(pod, "FailedKillPod", text);
+        tokio::time::sleep(backoff.next_delay()).await;
     }
+    drop(handle);
     // This step runs even with a handle, because the supervisor may have been killed just now.
     cleanup::retry(context, Some(pod), || async {
         let dir = dirs.run.clone();

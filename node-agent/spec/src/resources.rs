@@ -92,16 +92,8 @@ pub fn pod_level(pod: &Pod) -> ResourceRequirements {
         .unwrap_or_default()
 }
 
-/// Returns a container with the pod-level CPU and memory limits where it has none, so that programs find them
-/// in their own cgroup.
-pub fn with_pod_limits(container: &Container, pod_level: &ResourceRequirements) -> Container {
-    Container {
-        resources: Some(inherit_limits(container.resources.as_ref(), pod_level)),
-        ..container.clone()
-    }
-}
-
-/// Returns the resources of [`with_pod_limits`].
+/// Returns a container's resources with the pod-level CPU and memory limits where it has none, so that
+/// programs find them in their own cgroup.
 pub fn inherit_limits(
     own: Option<&ResourceRequirements>,
     pod_level: &ResourceRequirements,

@@ -5,7 +5,7 @@
 //! which get the queries for the files' other addresses.
 
 use std::{
-    collections::{BTreeMap, HashMap, hash_map::Entry},
+    collections::{BTreeMap, HashMap},
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     sync::Arc,
@@ -27,11 +27,11 @@ pub(super) type Records = BTreeMap<String, IpAddr>;
 /// Addresses of name servers, each with the file whose name servers get its queries.
 type Addresses = BTreeMap<SocketAddr, PathBuf>;
 
-/// The listeners in one node.
+/// The DNS servers in one node, or in the router.
 pub(super) struct Resolvers {
-    node: Arc<Namespace>,
+    namespace: Arc<Namespace>,
     machine: Arc<Namespace>,
-    /// The server of each file, which starts with the file's first loopback address.
+    /// The server for each file.
     servers: HashMap<PathBuf, Dns>,
     listening: Addresses,
     records: Records,
@@ -40,9 +40,9 @@ pub(super) struct Resolvers {
 }
 
 impl Resolvers {
-    pub fn new(node: Arc<Namespace>, machine: Arc<Namespace>) -> Self {
+    pub fn new(namespace: Arc<Namespace>, machine: Arc<Namespace>) -> Self {
         Self {
-            node,
+            namespace,
             machine,
             servers: HashMap::new(),
             listening: Addresses::new(),
@@ -105,77 +105,42 @@ impl Resolvers {
             dns.stop_listening(address);
         }
         let spare = Ipv4Addr::from_bits(SPARE_LOOPBACK.to_bits() + self.servers.len() as u32);
-        let dns = match self.servers.entry(file.to_owned()) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(place) => {
-                // The first address is not one of the file's, because a DNS server never forwards to its own
-                // first address.
-                let dns = start(&self.node, (spare, 53).into(), &self.machine, file).await?;
-                dns.set_volatile_names(&self.records);
-                place.insert(dns)
-            }
-        };
-        dns.listen_also(&self.node, address).await?;
+        // The first address is not one of the file's, because a DNS server never forwards to its own first
+        // address.
+        self.ensure_server(file, (spare, 53).into()).await?;
+        self.servers[file].listen_also(&self.namespace, address).await?;
         self.listening.insert(address, file.to_owned());
         Ok(())
     }
-}
 
-/// The router's servers, which stand in for the name servers that are not on loopback.
-pub(super) struct RouterResolvers {
-    router: Arc<Namespace>,
-    machine: Arc<Namespace>,
-    servers: HashMap<PathBuf, Dns>,
-    records: Records,
-}
-
-impl RouterResolvers {
-    pub fn new(router: Arc<Namespace>, machine: Arc<Namespace>) -> Self {
-        Self {
-            router,
-            machine,
-            servers: HashMap::new(),
-            records: Records::new(),
-        }
-    }
-
-    pub fn set_records(&mut self, records: &Records) {
-        self.records.clone_from(records);
-        self.servers
-            .values()
-            .for_each(|dns| dns.set_volatile_names(records));
-    }
-
-    /// Starts the servers that the `wanted` addresses need, and returns the server of each.
-    pub async fn follow(&mut self, wanted: &Addresses) -> Result<BTreeMap<SocketAddr, SocketAddr>> {
-        let mut stand_ins = BTreeMap::new();
+    /// Starts the router's servers for those `wanted` addresses that are not on loopback. Returns the address
+    /// of the server that answers in place of each.
+    pub async fn redirect(&mut self, wanted: &Addresses) -> Result<BTreeMap<SocketAddr, SocketAddr>> {
+        let mut redirects = BTreeMap::new();
         for (address, file) in wanted.iter().filter(|(address, _)| !address.ip().is_loopback()) {
-            if !self.servers.contains_key(file) {
-                let listen = (skiff_pod_network::GATEWAY, 53 + self.servers.len() as u16).into();
-                let dns = start(&self.router, listen, &self.machine, file).await?;
-                dns.set_volatile_names(&self.records);
-                self.servers.insert(file.clone(), dns);
-            }
-            stand_ins.insert(*address, self.servers[file].address());
+            let listen = (skiff_pod_network::GATEWAY, 53 + self.servers.len() as u16).into();
+            self.ensure_server(file, listen).await?;
+            redirects.insert(*address, self.servers[file].address());
         }
-        Ok(stand_ins)
+        Ok(redirects)
     }
-}
 
-/// Starts a server in `namespace` that forwards from the machine to the name servers of `file`.
-async fn start(
-    namespace: &Arc<Namespace>,
-    listen: SocketAddr,
-    machine: &Arc<Namespace>,
-    file: &Path,
-) -> Result<Dns> {
-    let config = dns::Config {
-        // This DNS server has no Services.
-        domain: "skiff.invalid".into(),
-        listen,
-        node: Arc::clone(namespace),
-        upstream: Arc::clone(machine),
-        resolv_conf: file.to_owned(),
-    };
-    Ok(Dns::start(config).await?)
+    /// Starts a server at `listen` that forwards from the machine to the name servers of `file`, unless the
+    /// file has one.
+    async fn ensure_server(&mut self, file: &Path, listen: SocketAddr) -> Result<()> {
+        if !self.servers.contains_key(file) {
+            let config = dns::Config {
+                // This DNS server has no Services.
+                domain: "skiff.invalid".into(),
+                listen,
+                node: Arc::clone(&self.namespace),
+                upstream: Arc::clone(&self.machine),
+                resolv_conf: file.to_owned(),
+            };
+            let dns = Dns::start(config).await?;
+            dns.set_volatile_names(&self.records);
+            self.servers.insert(file.to_owned(), dns);
+        }
+        Ok(())
+    }
 }

@@ -34,10 +34,8 @@ use tokio::{io::AsyncWriteExt as _, net::UnixListener, sync::watch};
 use tracing::{info, warn};
 
 use super::{
-    Aliases, Answer, Directory, Report, Topology, address, api,
-    forwarder::Routes,
-    ports::Publisher,
-    resolvers::{Resolvers, RouterResolvers},
+    Aliases, Answer, Directory, Report, Topology, address, api, forwarder::Routes, ports::Publisher,
+    resolvers::Resolvers,
 };
 use crate::{
     Stage, descriptors, enter, fatal,
@@ -238,7 +236,7 @@ struct Switch {
     directory: watch::Sender<Directory>,
     /// `None` unless the cluster is in the network `kind`.
     routes: Option<Arc<Routes>>,
-    router_resolvers: RouterResolvers,
+    router_resolvers: Resolvers,
 }
 
 impl Switch {
@@ -285,7 +283,7 @@ impl Switch {
             blocked: config.restart.predecessor.is_none().then(Vec::new),
             _api: api,
             config: Arc::new(config),
-            router_resolvers: RouterResolvers::new(lan.router(), lan.machine()),
+            router_resolvers: Resolvers::new(lan.router(), lan.machine()),
             directory,
             routes,
             lan,
@@ -330,9 +328,9 @@ impl Switch {
             link.resolvers.follow(&wanted).await;
         }
         if let Some(routes) = &self.routes {
-            match self.router_resolvers.follow(&wanted).await {
-                Ok(stand_ins) => {
-                    routes.name_servers.send_replace(stand_ins);
+            match self.router_resolvers.redirect(&wanted).await {
+                Ok(redirects) => {
+                    routes.name_servers.send_replace(redirects);
                 }
                 Err(error) => warn!(
                     error = chain(&*error),

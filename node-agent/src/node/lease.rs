@@ -5,14 +5,11 @@ use std::time::Duration;
 use anyhow::Context as _;
 use jiff::Timestamp;
 use k8s_openapi::{
-    api::{
-        coordination::v1::{Lease, LeaseSpec},
-        core::v1::Node,
-    },
-    apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference},
+    api::{coordination::v1::Lease, core::v1::Node},
+    apimachinery::pkg::apis::meta::v1::MicroTime,
 };
 use kube::{
-    Api, Client,
+    Api, Client, Resource as _,
     api::{Patch, PatchParams, PostParams},
 };
 use serde_json::json;
@@ -65,53 +62,29 @@ pub(super) async fn keep(client: Client, name: String, agent: Handle, on_tick: i
 async fn renew(client: &Client, name: &str, owned: &mut bool) -> anyhow::Result<()> {
     let api: Api<Lease> = Api::namespaced(client.clone(), LEASE_NAMESPACE);
     let now = MicroTime(Timestamp::now());
-    let mut owner = None;
+    let mut body =
+        json!({"spec": {"holderIdentity": name, "leaseDurationSeconds": LEASE_SECONDS, "renewTime": now}});
+    let mut node = None;
     let mut exists = true;
     if !*owned {
         let nodes: Api<Node> = Api::all(client.clone());
-        let node = nodes.get_opt(name).await.context("get the Node")?;
-        owner = node.map(|node| {
-            vec![OwnerReference {
-                api_version: "v1".into(),
-                kind: "Node".into(),
-                name: name.to_owned(),
-                uid: node.metadata.uid.unwrap_or_default(),
-                ..OwnerReference::default()
-            }]
-        });
+        node = nodes.get_opt(name).await.context("get the Node")?;
         exists = api.get_opt(name).await.context("get the lease")?.is_some();
     }
-    let is_owned = owner.is_some();
+    if let Some(node) = &node {
+        body["metadata"]["ownerReferences"] = json!([node.owner_ref(&())]);
+    }
     if exists {
-        let mut body = json!({ "spec": {
-            "holderIdentity": name, "leaseDurationSeconds": LEASE_SECONDS, "renewTime": now,
-        } });
-        if let Some(owner) = owner {
-            body["metadata"] = json!({ "ownerReferences": owner });
-        }
         api.patch(name, &PatchParams::default(), &Patch::Merge(body))
             .await
             .context("patch the lease")?;
     } else {
-        let lease = Lease {
-            metadata: ObjectMeta {
-                name: Some(name.to_owned()),
-                namespace: Some(LEASE_NAMESPACE.into()),
-                owner_references: owner,
-                ..ObjectMeta::default()
-            },
-            spec: Some(LeaseSpec {
-                holder_identity: Some(name.to_owned()),
-                lease_duration_seconds: Some(LEASE_SECONDS),
-                renew_time: Some(now),
-                ..LeaseSpec::default()
-            }),
-        };
-        api.create(&PostParams::default(), &lease)
+        body["metadata"]["name"] = name.into();
+        api.create(&PostParams::default(), &serde_json::from_value(body)?)
             .await
             .context("create the lease")?;
     }
-    *owned |= is_owned;
+    *owned |= node.is_some();
     Ok(())
 }
 

@@ -33,7 +33,7 @@ use skiff_netns_proxy::succession::{self, Phase};
 use skiff_node_client::{NodeContext, retry};
 use skiff_objects::{Conditions as _, NodeFacts as _};
 use skiff_pod::Pods;
-use skiff_pod_network::{DualRange, HostRoutes};
+use skiff_pod_network::HostRoutes;
 use skiff_protocol::{
     events::Severity,
     kubelet,
@@ -55,19 +55,9 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a starting agent leaves its Node ready without a network and its first lists.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The settings that the Node object reflects.
-pub(crate) struct Registration {
-    /// Labels beside the well-known ones.
-    pub labels: Vec<(String, String)>,
-    /// The taints of a new Node.
-    pub taints: Vec<Taint>,
-    pub cluster_cidr: DualRange,
-    pub service_cidr: DualRange,
-}
-
 /// The sources of the Node's status.
 pub(crate) struct Reporter {
-    pub config: Registration,
+    pub config: crate::Config,
     pub node: Arc<NodeContext>,
     pub pods: Pods,
     pub images: ImageStore,

@@ -1,11 +1,6 @@
 //! Takes a [`Snapshot`]: from each pod's cgroups, or else from its processes.
 
-use std::{
-    cell::LazyCell,
-    collections::HashMap,
-    io,
-    time::{Duration, Instant},
-};
+use std::{cell::LazyCell, collections::HashMap, io, time::Instant};
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -114,7 +109,7 @@ impl Sampler {
         };
         let uid = pod::uid(&pod);
         let mut containers = Vec::new();
-        for (_, mut spec) in pod::containers(&pod) {
+        for (_, spec) in pod::containers(&pod) {
             let Some(instance) = view.containers.get(&spec.name) else {
                 continue;
             };
@@ -123,16 +118,13 @@ impl Sampler {
                 continue;
             };
             // A resize may be pending.
-            spec.resources = instance.given.clone().or(spec.resources);
-            if let Some(pod_level) = &instance.pod_level {
-                spec.resources = Some(inherit_limits(spec.resources.as_ref(), pod_level));
-            }
+            let own = instance.given.as_ref().or(spec.resources.as_ref());
+            let resources = inherit_limits(own, &instance.pod_level.clone().unwrap_or_default());
             let mut usage = Usage {
                 start_time,
-                limits: limits(&container_resources(&config.cgroups, &spec)),
+                limits: limits(&container_resources(&config.cgroups, &resources)),
                 counters,
-                nano_cores: 0,
-                window: Duration::ZERO,
+                ..Usage::default()
             };
             self.rate(format!("{uid}/{id}"), &mut usage, at);
             containers.push(ContainerUsage {
@@ -146,8 +138,7 @@ impl Sampler {
             start_time: view.start_time?,
             limits: limits(&pod_resources(&config.cgroups, &pod)),
             counters,
-            nano_cores: 0,
-            window: Duration::ZERO,
+            ..Usage::default()
         };
         self.rate(uid.to_owned(), &mut usage, at);
         Some(PodUsage {

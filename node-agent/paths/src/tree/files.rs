@@ -135,7 +135,9 @@ impl HostPaths {
                 self.add(dir, |place| symlink(fs::read_link(dir)?, place))?;
             }
         }
-        self.link_tools(machine)?;
+        for tool in machine.tools {
+            self.add(&format!("{TOOLS_DIR}/{tool}"), |place| symlink(PROGRAM, place))?;
+        }
         for path in COPIED {
             self.add(path, |place| copy(path, place))?;
         }
@@ -145,13 +147,6 @@ impl HostPaths {
         let id = uuid::Uuid::new_v4().simple().to_string();
         for (path, text) in texts(&machine.name, &id) {
             self.add(path, |place| AtomicFile::new(place).unsynced().write(text))?;
-        }
-        Ok(())
-    }
-
-    fn link_tools(&self, machine: &Machine) -> Result<(), Error> {
-        for tool in machine.tools {
-            self.add(&format!("{TOOLS_DIR}/{tool}"), |place| symlink(PROGRAM, place))?;
         }
         Ok(())
     }

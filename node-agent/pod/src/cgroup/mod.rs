@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use serde_json::{Value, json};
 use skiff_objects::PodFacts as _;
 use skiff_pod_spec::pod::{self, Kind, is_critical};
-use skiff_pod_spec::resources::{Bound, amount, pod_level, qos, request, requested, sum, with_pod_limits};
+use skiff_pod_spec::resources::{Bound, amount, inherit_limits, pod_level, qos, request, requested, sum};
 use skiff_pod_spec::{Capacity, huge_pages, quantity};
 
 use crate::context::USE_A_ROOT_NODE;
@@ -84,13 +84,9 @@ pub fn pod_path(run_dir: &Path, pod: &Pod) -> String {
 }
 
 /// OCI `linux.resources` of a container.
-pub fn container_resources(support: &Support, container: &Container) -> Value {
-    resources(
-        support,
-        request(container.resources.as_ref(), "cpu"),
-        amount(container.resources.as_ref(), Bound::Limit, "cpu"),
-        amount(container.resources.as_ref(), Bound::Limit, "memory"),
-    )
+pub fn container_resources(support: &Support, own: &ResourceRequirements) -> Value {
+    let limit = |name| amount(Some(own), Bound::Limit, name);
+    resources(support, request(Some(own), "cpu"), limit("cpu"), limit("memory"))
 }
 
 /// Returns the settings of a container that a resize can change: [`container_resources`] with the pod-level
@@ -101,7 +97,8 @@ pub(crate) fn resizable_resources(
     pod: &Pod,
     container: &Container,
 ) -> Value {
-    let mut resources = container_resources(support, &with_pod_limits(container, &pod_level(pod)));
+    let own = inherit_limits(container.resources.as_ref(), &pod_level(pod));
+    let mut resources = container_resources(support, &own);
     if support.has_swap_max {
         resources["unified"]["memory.swap.max"] =
             swap::limit(support, capacity, pod, container).to_string().into();
@@ -247,24 +244,22 @@ pub(crate) fn unenforced_warning(pod: &Pod, support: &Support) -> Option<String>
 /// Names the limits a pod asks for that are not enforced here. Without a cgroup, [`crate::memory_limit`]
 /// enforces those of memory.
 fn unenforced<'a>(pod: &'a Pod, support: &Support) -> Vec<&'a str> {
-    let all: Vec<Option<&ResourceRequirements>> = pod
+    let containers = pod
         .init_and_main_containers()
-        .map(|container| container.resources.as_ref())
-        .chain(pod.spec.iter().map(|spec| spec.resources.as_ref()))
-        .collect();
-    ["cpu"]
-        .into_iter()
-        .filter(|name| !support.has(name))
-        .chain(
-            huge_pages::named_by(pod)
-                .into_iter()
-                .filter(|_| !support.has("hugetlb")),
-        )
-        .filter(|name| {
-            all.iter()
-                .any(|resources| amount(*resources, Bound::Limit, name).is_some())
-        })
-        .collect()
+        .map(|container| &container.resources);
+    let all = Vec::from_iter(containers.chain(pod.spec.iter().map(|spec| &spec.resources)));
+    let mut names = Vec::new();
+    if !support.has("cpu") {
+        names.push("cpu");
+    }
+    if !support.has("hugetlb") {
+        names.extend(huge_pages::named_by(pod));
+    }
+    names.retain(|name| {
+        all.iter()
+            .any(|level| amount(level.as_ref(), Bound::Limit, name).is_some())
+    });
+    names
 }
 
 /// Returns the `oom_score_adj` of a container. Source: Kubernetes, `pkg/kubelet/qos/policy.go`.
@@ -348,7 +343,10 @@ mod tests {
         let pod = pod(json!({"limits": {"cpu": "500m", "memory": "64Mi"}, "requests": {"cpu": "250m"}}));
         let container = &pod.spec.as_ref().expect("spec").containers[0];
         assert_eq!(
-            container_resources(&Support::default(), container),
+            container_resources(
+                &Support::default(),
+                container.resources.as_ref().expect("resources")
+            ),
             json!({"cpu": {"shares": 256, "period": 100_000, "quota": 50_000}, "memory": {"limit": 67_108_864}})
         );
         for v2 in [true, false] {

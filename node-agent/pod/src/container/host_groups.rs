@@ -27,15 +27,6 @@ const MAX_ENTRIES: usize = 2048;
 const READ_WRITE: u32 = 0o6;
 const READ: u32 = 0o4;
 
-/// The way in which a container's process can open a file of the host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Need {
-    /// The groups of the node's user make no difference.
-    Nothing,
-    /// Only a group of the node's user gives access.
-    Groups,
-}
-
 /// The result of comparing a container's hostPath volumes with its user.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct HostGroups {
@@ -46,39 +37,34 @@ pub(super) struct HostGroups {
 impl HostGroups {
     /// Inspects the hostPath volumes among the `binds` of a container on a rootless node. Blocks.
     pub(super) fn of(pod: &Pod, container: &Container, user: &User, binds: &[Bind]) -> Self {
-        let mut volumes = host_paths(pod, container, binds).peekable();
-        if volumes.peek().is_none() {
+        let mut volumes = Vec::from_iter(host_paths(pod, container, binds));
+        if volumes.is_empty() {
             return Self::default();
         }
         let unmapped = unmapped_id("gid");
-        let security = pod.spec.as_ref();
-        let security = security.and_then(|spec| spec.security_context.clone());
-        let needs = volumes.map(|(name, bind)| (name, need_of_volume(bind, user, unmapped)));
-        Self::decide(needs, &security.unwrap_or_default(), user)
+        volumes.retain(|(_, bind)| volume_needs_groups(bind, user, unmapped));
+        let names = volumes.into_iter().map(|(name, _)| name);
+        Self::decide(names, &pod::security_context(pod), user)
     }
 
+    /// Decides for the `volumes` that only a group of the node's user can open.
     fn decide<'a>(
-        needs: impl IntoIterator<Item = (&'a str, Need)>,
+        volumes: impl IntoIterator<Item = &'a str>,
         security: &PodSecurityContext,
         user: &User,
     ) -> Self {
         let names_groups = security.supplemental_groups.iter().flatten().next().is_some();
         let needs_fs_group = security.fs_group.is_some_and(|gid| gid != i64::from(user.gid));
         let mut found = Self::default();
-        for (volume, need) in needs {
-            let remedy = match need {
-                Need::Nothing => continue,
-                Need::Groups if user.uid != 0 && needs_fs_group => {
-                    "a rootless node cannot give the host's groups beside an fsGroup; set runAsGroup to the fsGroup, and name the \
-                     host's group in supplementalGroups"
-                }
-                Need::Groups if user.uid != 0 && !names_groups => {
-                    "it lacks the host's group; name that group in supplementalGroups"
-                }
-                Need::Groups => {
-                    found.is_kept = true;
-                    continue;
-                }
+        for volume in volumes {
+            let remedy = if user.uid != 0 && needs_fs_group {
+                "a rootless node cannot give the host's groups beside an fsGroup; set runAsGroup to the fsGroup, and name the \
+                 host's group in supplementalGroups"
+            } else if user.uid != 0 && !names_groups {
+                "it lacks the host's group; name that group in supplementalGroups"
+            } else {
+                found.is_kept = true;
+                continue;
             };
             found.warnings.push(format!(
                 "The container may be denied access to the hostPath volume {volume:?}: {remedy}"
@@ -126,39 +112,37 @@ pub(super) fn unmapped_id(kind: &str) -> u32 {
     text.trim().parse().unwrap_or(65_534)
 }
 
-fn need_of_volume(bind: &Bind, user: &User, unmapped: u32) -> Need {
+/// Returns whether only a group of the node's user gives access to a volume, or to a device in it.
+fn volume_needs_groups(bind: &Bind, user: &User, unmapped: u32) -> bool {
     // A path that cannot be inspected gains the container no group. Mounting it reports the error.
     let Ok(top) = fs::metadata(&bind.source) else {
-        return Need::Nothing;
+        return false;
     };
     let need = |path: &Path, file: &Metadata| {
         let wanted = match bind.access {
             // A read-only mount does not keep a device from being written.
             _ if is_device(file) => READ_WRITE,
             // The group of a daemon's socket, such as Docker's, often stands for the host's root.
-            _ if !file.is_dir() && !file.is_file() => return Need::Nothing,
+            _ if !file.is_dir() && !file.is_file() => return false,
             skiff_volume::Access::Write => READ_WRITE,
             _ => READ,
         };
-        need_of_file(path, file, wanted, user, unmapped)
+        file_needs_groups(path, file, wanted, user, unmapped)
     };
-    let own = need(&bind.source, &top);
-    if own == Need::Nothing && top.is_dir() {
-        let mut devices = devices_in(&bind.source).into_iter();
-        if devices.any(|(path, file)| need(&path, &file) == Need::Groups) {
-            return Need::Groups;
-        }
-    }
-    own
+    need(&bind.source, &top)
+        || top.is_dir()
+            && devices_in(&bind.source)
+                .iter()
+                .any(|(path, file)| need(path, file))
 }
 
 /// Compares the `wanted` bits of a file's mode with what the container's user and the node's user have.
-fn need_of_file(path: &Path, file: &Metadata, wanted: u32, user: &User, unmapped: u32) -> Need {
+fn file_needs_groups(path: &Path, file: &Metadata, wanted: u32, user: &User, unmapped: u32) -> bool {
     let of_group = file.mode() >> 3 & wanted;
     let of_others = file.mode() & wanted;
     let is_owner = file.uid() == user.uid && file.uid() != unmapped;
     if is_owner || file.gid() != unmapped {
-        return Need::Nothing;
+        return false;
     }
     let extra = of_group & !of_others;
     let tested = if extra & READ != 0 {
@@ -166,11 +150,7 @@ fn need_of_file(path: &Path, file: &Metadata, wanted: u32, user: &User, unmapped
     } else {
         Access::WRITE_OK
     };
-    if extra != 0 && access(path, tested).is_ok() {
-        Need::Groups
-    } else {
-        Need::Nothing
-    }
+    extra != 0 && access(path, tested).is_ok()
 }
 
 pub(super) fn is_device(file: &Metadata) -> bool {
@@ -227,25 +207,19 @@ mod tests {
 
     #[test]
     fn groups_are_kept_for_root_and_on_request_but_never_in_place_of_an_fs_group() {
-        for (uid, security, need, remedy) in [
-            (0, json!({"fsGroup": 5}), Need::Groups, None),
-            (7, json!({"supplementalGroups": [20]}), Need::Groups, None),
-            (
-                7,
-                json!({"supplementalGroups": [20], "fsGroup": 9}),
-                Need::Groups,
-                None,
-            ),
+        for (uid, security, remedy) in [
+            (0, json!({"fsGroup": 5}), None),
+            (7, json!({"supplementalGroups": [20]}), None),
+            (7, json!({"supplementalGroups": [20], "fsGroup": 9}), None),
             (
                 7,
                 json!({"supplementalGroups": [20], "fsGroup": 5}),
-                Need::Groups,
                 Some("runAsGroup"),
             ),
-            (7, json!({}), Need::Groups, Some("supplementalGroups")),
+            (7, json!({}), Some("supplementalGroups")),
         ] {
             let security = serde_json::from_value(security).unwrap();
-            let found = HostGroups::decide([("a", Need::Nothing), ("b", need)], &security, &user(uid, 9));
+            let found = HostGroups::decide(["b"], &security, &user(uid, 9));
             assert_eq!(found.is_kept, remedy.is_none(), "{security:?}");
             assert_eq!(found.warnings.len(), usize::from(remedy.is_some()));
             assert!(found.warnings.concat().contains(remedy.unwrap_or_default()));
@@ -262,18 +236,18 @@ mod tests {
         let unmapped = owner.gid();
         let need = |path: &Path, mode, access, unmapped| {
             fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
-            need_of_volume(&bind(path, "/v", access), &stranger, unmapped)
+            volume_needs_groups(&bind(path, "/v", access), &stranger, unmapped)
         };
-        assert_eq!(need(dir.path(), 0o770, Write, unmapped), Need::Groups);
-        assert_eq!(need(dir.path(), 0o750, Read, unmapped), Need::Groups);
-        assert_eq!(need(dir.path(), 0o775, Write, unmapped), Need::Groups);
-        assert_eq!(need(dir.path(), 0o775, Read, unmapped), Need::Nothing);
-        assert_eq!(need(dir.path(), 0o755, Write, unmapped), Need::Nothing);
-        assert_eq!(need(dir.path(), 0o770, Write, unmapped + 1), Need::Nothing);
+        assert!(need(dir.path(), 0o770, Write, unmapped));
+        assert!(need(dir.path(), 0o750, Read, unmapped));
+        assert!(need(dir.path(), 0o775, Write, unmapped));
+        assert!(!need(dir.path(), 0o775, Read, unmapped));
+        assert!(!need(dir.path(), 0o755, Write, unmapped));
+        assert!(!need(dir.path(), 0o770, Write, unmapped + 1));
         let socket = dir.path().join("docker.sock");
         let _listener = UnixListener::bind(&socket).unwrap();
-        assert_eq!(need(&socket, 0o660, Write, unmapped), Need::Nothing);
-        assert_eq!(need(dir.path(), 0o755, Write, unmapped), Need::Nothing);
+        assert!(!need(&socket, 0o660, Write, unmapped));
+        assert!(!need(dir.path(), 0o755, Write, unmapped));
     }
 
     #[test]

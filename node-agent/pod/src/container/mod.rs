@@ -32,6 +32,7 @@ use skiff_devices::Edits;
 use skiff_image_pull::Source;
 use skiff_pod_spec::{PodDirs, path, pod};
 use skiff_runtime::supervisor::{self, ContainerState, RootFs};
+use skiff_support::AtomicFile;
 use skiff_tasks::offload::on_path;
 use skiff_volume::{self as volume, Access, Bind, IdRanges, Mounted, Propagation};
 
@@ -335,7 +336,9 @@ fn build(
     }
     // Execs use this file as their process template, also after a restart of the agent.
     let process = instance.join(PROCESS);
-    write_private(&process, value["process"].to_string().as_bytes()).map_err(CreateError::file(&process))?;
+    let file = AtomicFile::new(&process).private().unsynced();
+    file.write(value["process"].to_string())
+        .map_err(CreateError::file(&process))?;
     let spec = serde_json::from_value(value).map_err(CreateError::Spec)?;
     privileges::warn_if_limited(context, pod, container);
     crate::instance_files::link_log(&dirs, pod::uid(pod), &container.name, request.attempt);
@@ -524,17 +527,6 @@ const MAX_OPEN_FILES: u64 = 1 << 20;
 /// is too low for servers.
 fn open_files() -> u64 {
     getrlimit(Resource::RLIMIT_NOFILE).map_or(MAX_OPEN_FILES, |(_, hard)| hard.min(MAX_OPEN_FILES))
-}
-
-fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    use std::{io::Write as _, os::unix::fs::OpenOptionsExt as _};
-    fs::OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(path)?
-        .write_all(bytes)
 }
 
 pub(crate) fn run_as(pod: &PodSecurityContext, container: &SecurityContext) -> user::RunAs {

@@ -29,51 +29,6 @@ const DEFAULT_CAPABILITIES: &[&str] = &[
     "CAP_AUDIT_WRITE",
 ];
 
-/// Every capability. Source: capabilities(7).
-const ALL_CAPABILITIES: &[&str] = &[
-    "CAP_CHOWN",
-    "CAP_DAC_OVERRIDE",
-    "CAP_DAC_READ_SEARCH",
-    "CAP_FOWNER",
-    "CAP_FSETID",
-    "CAP_KILL",
-    "CAP_SETGID",
-    "CAP_SETUID",
-    "CAP_SETPCAP",
-    "CAP_LINUX_IMMUTABLE",
-    "CAP_NET_BIND_SERVICE",
-    "CAP_NET_BROADCAST",
-    "CAP_NET_ADMIN",
-    "CAP_NET_RAW",
-    "CAP_IPC_LOCK",
-    "CAP_IPC_OWNER",
-    "CAP_SYS_MODULE",
-    "CAP_SYS_RAWIO",
-    "CAP_SYS_CHROOT",
-    "CAP_SYS_PTRACE",
-    "CAP_SYS_PACCT",
-    "CAP_SYS_ADMIN",
-    "CAP_SYS_BOOT",
-    "CAP_SYS_NICE",
-    "CAP_SYS_RESOURCE",
-    "CAP_SYS_TIME",
-    "CAP_SYS_TTY_CONFIG",
-    "CAP_MKNOD",
-    "CAP_LEASE",
-    "CAP_AUDIT_WRITE",
-    "CAP_AUDIT_CONTROL",
-    "CAP_SETFCAP",
-    "CAP_MAC_OVERRIDE",
-    "CAP_MAC_ADMIN",
-    "CAP_SYSLOG",
-    "CAP_WAKE_ALARM",
-    "CAP_BLOCK_SUSPEND",
-    "CAP_AUDIT_READ",
-    "CAP_PERFMON",
-    "CAP_BPF",
-    "CAP_CHECKPOINT_RESTORE",
-];
-
 /// Masked paths in /proc and /sys. Source: the defaults of container engines.
 const MASKED_PATHS: &[&str] = &[
     "/proc/asound",
@@ -162,12 +117,6 @@ pub(crate) fn spec(input: &Input<'_>) -> Value {
         "resources": resources,
         "maskedPaths": if privileged || unmasked(&security) { json!([]) } else { json!(MASKED_PATHS) },
         "readonlyPaths": if privileged || unmasked(&security) { json!([]) } else { json!(READ_ONLY_PATHS) },
-        "seccomp": match input.filter {
-            _ if privileged => None,
-            Filter::Unconfined => None,
-            Filter::Default => Some(seccomp(&security)),
-            Filter::Profile(profile) => Some(profile.clone()),
-        },
         "devices": input.devices,
     });
 
@@ -178,10 +127,10 @@ pub(crate) fn spec(input: &Input<'_>) -> Value {
     {
         linux["rootfsPropagation"] = "rshared".into();
     }
-    if linux["seccomp"].is_null()
-        && let Some(linux) = linux.as_object_mut()
-    {
-        linux.remove("seccomp");
+    match input.filter {
+        Filter::Default if !privileged => linux["seccomp"] = seccomp(&security),
+        Filter::Profile(profile) if !privileged => linux["seccomp"] = profile.clone(),
+        _ => {}
     }
     json!({
         "ociVersion": "1.2.0",
@@ -242,7 +191,7 @@ fn process(input: &Input<'_>, security: &SecurityContext) -> Value {
 /// Returns the bounding set: the default, plus `add`, minus `drop`.
 pub(super) fn capabilities(security: &SecurityContext) -> Vec<String> {
     if security.privileged == Some(true) {
-        return ALL_CAPABILITIES.iter().map(|name| (*name).to_owned()).collect();
+        return all_capabilities();
     }
     let mut set: Vec<String> = DEFAULT_CAPABILITIES
         .iter()
@@ -262,18 +211,25 @@ pub(super) fn capabilities(security: &SecurityContext) -> Vec<String> {
     let add: Vec<String> = wanted.add.iter().flatten().map(full).collect();
     let drop: Vec<String> = wanted.drop.iter().flatten().map(full).collect();
     if add.iter().any(|name| name == "ALL") {
-        set = ALL_CAPABILITIES.iter().map(|name| (*name).to_owned()).collect();
+        set = all_capabilities();
     }
     if drop.iter().any(|name| name == "ALL") {
         set.clear();
     }
     for name in add {
-        if name != "ALL" && ALL_CAPABILITIES.contains(&name.as_str()) && !set.contains(&name) {
+        if name.parse::<caps::Capability>().is_ok() && !set.contains(&name) {
             set.push(name);
         }
     }
     set.retain(|name| !drop.contains(name));
     set
+}
+
+/// Returns the names of all capabilities, in the kernel's order.
+fn all_capabilities() -> Vec<String> {
+    let mut all = Vec::from_iter(caps::all());
+    all.sort_by_key(caps::Capability::index);
+    all.iter().map(ToString::to_string).collect()
 }
 
 fn namespaces(input: &Input<'_>) -> Value {

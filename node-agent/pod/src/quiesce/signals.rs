@@ -27,15 +27,8 @@ pub(super) struct Process {
 
 impl Process {
     fn find(pid: u32) -> io::Result<Self> {
-        // The start time is field 22 of proc_pid_stat(5).
-        let stat = read(format!("/proc/{pid}/stat").into())?;
-        let start_time = stat
-            .rsplit_once(')')
-            .and_then(|(_, rest)| rest.split_whitespace().nth(19)?.parse().ok());
-        Ok(Self {
-            pid,
-            start_time: start_time.ok_or(io::ErrorKind::InvalidData)?,
-        })
+        let start_time = skiff_sys::process::life(pid)?.started;
+        Ok(Self { pid, start_time })
     }
 
     /// Sends a signal, unless the process has ended.

@@ -58,13 +58,8 @@ impl EvictionConfig {
 }
 
 /// Watches the node until the agent stops. The conditions are up to date when this returns.
-pub(crate) fn start(
-    config: EvictionConfig,
-    node: Arc<NodeContext>,
-    pods: Pods,
-    images: ImageCollector,
-    tasks: &Tasks,
-) {
+pub(crate) fn start(config: EvictionConfig, images: ImageCollector, tasks: &Tasks) {
+    let ImageCollector { node, pods, .. } = images.clone();
     let mut evictor = Evictor {
         dirs: pods.config().dirs.clone(),
         config,

@@ -126,7 +126,7 @@ impl Thresholds {
         let Ok(disk) = nix::sys::statvfs::statvfs(data_dir) else {
             return Floor::default();
         };
-        let capacity = disk.blocks() * disk.fragment_size();
+        let capacity = disk.blocks().saturating_mul(disk.fragment_size());
         let DiskSpace { bytes, inodes } = self.of(DiskSpace {
             bytes: capacity,
             inodes: disk.files(),
