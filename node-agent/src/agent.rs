@@ -188,14 +188,14 @@ pub(crate) async fn run(
         Err(error) = report_ready => Err(error),
         () = shut_down => reached(Stage::Alone),
         () = displaced::confirmed(&node.client, &node.unauthorized) => Err(displaced::leave(config, &pods, &traffic, &tasks).await),
-        retires = signals.next() => match traffic.data_path().filter(|_| retires && !*pods.is_shutting_down().borrow()) {
+        retires = signals.next() => match traffic.data_path() {
             // The agent retires without `tasks.stop()`, so that load balancer addresses stay on this node.
-            Some(path) => {
+            Some(path) if retires && !*pods.is_shutting_down().borrow() => {
                 info!("node agent restarting; pods and connections go on");
                 let port_file = node.port_file().try_clone()?;
                 return Ok(Some(RetiringAgent { path, signals, port_file }));
             }
-            None => Ok(()),
+            _ => Ok(()),
         },
         // A spawner must start outside our user namespace: the next agent launches one and adopts the pods.
         _ = spawner_end.readable() => Err(anyhow::anyhow!("the spawner exited")),

@@ -97,14 +97,14 @@ pub(crate) fn require(
     value: &dyn std::fmt::Debug,
     expected: &'static str,
 ) -> Result<(), InvalidField> {
-    match is_valid {
-        true => Ok(()),
-        false => Err(InvalidField {
-            field,
-            value: format!("{value:?}"),
-            expected,
-        }),
+    if is_valid {
+        return Ok(());
     }
+    Err(InvalidField {
+        field,
+        value: format!("{value:?}"),
+        expected,
+    })
 }
 
 impl Node {

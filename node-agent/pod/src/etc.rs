@@ -49,10 +49,12 @@ pub(crate) fn hostname(pod: &Pod, node_name: &str, cluster_domain: &str) -> Stri
         return node_name.to_owned();
     }
     let short = short_name(pod);
-    let full = full_name(pod, &short, cluster_domain);
     let spec = pod.spec.as_ref();
     let is_wanted = spec.is_some_and(|spec| spec.set_hostname_as_fqdn == Some(true));
-    full.filter(|_| is_wanted).unwrap_or(short)
+    if is_wanted && let Some(full) = full_name(pod, &short, cluster_domain) {
+        return full;
+    }
+    short
 }
 
 fn short_name(pod: &Pod) -> String {

@@ -112,9 +112,10 @@ pub(crate) async fn create(
         supervisors::create_pod_dir(&sandbox.dir)?;
         supervisors::clean_after_crash(&sandbox.dir)?;
         let redirect = redirect::settings(&owner, &object);
-        let _guard = match own_users {
-            true => Some(users::allocate(&owner.config.dirs.run, &mut sandbox)?),
-            false => None,
+        let _guard = if own_users {
+            Some(users::allocate(&owner.config.dirs.run, &mut sandbox)?)
+        } else {
+            None
         };
         match owner.spawner.create_pod_with(&sandbox, redirect.as_ref()) {
             // The previous agent requested this sandbox just before it exited, so adoption missed it.

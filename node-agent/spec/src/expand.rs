@@ -16,7 +16,9 @@ pub fn expand(text: &str, see: impl Fn(&str) -> Option<String>) -> String {
     // No reference begins after the last parenthesis, and searching there for each `$(` would be quadratic.
     let unclosed = text.len() - text.rfind(')').map_or(0, |at| at + 1);
     // Nothing can use a longer result, so the rest is left as it is.
-    while let Some(at) = rest.find('$').filter(|_| out.len() <= MAX_BYTES) {
+    while out.len() <= MAX_BYTES
+        && let Some(at) = rest.find('$')
+    {
         out.push_str(&rest[..at]);
         let after = &rest[at + 1..];
         if let Some(tail) = after.strip_prefix('$') {

@@ -60,9 +60,10 @@ pub(super) async fn serve(listener: TcpListener, router: Arc<Namespace>, servers
         let is_local = from.ip().to_canonical().is_loopback() && from.ip() != super::MACHINE;
         // Local and remote clients use separate pools, so that a flood from the network locks out neither the
         // user nor other machines.
-        let (pool, holder) = match is_local {
-            true => (Pool::Forwarder, Holder::Process),
-            false => (Pool::HostTcp, Holder::outside(from.ip())),
+        let (pool, holder) = if is_local {
+            (Pool::Forwarder, Holder::Process)
+        } else {
+            (Pool::HostTcp, Holder::outside(from.ip()))
         };
         let Ok(permit) = DESCRIPTORS.take(pool, holder, 2) else {
             return abort(&client);
@@ -94,9 +95,10 @@ async fn dial(
     is_local: bool,
 ) -> Option<(SocketAddr, TcpStream)> {
     for Server { address, node } in candidates {
-        let connecting = match is_local {
-            true => node.tcp_connect((Ipv4Addr::LOCALHOST, address.port()).into(), None),
-            false => router.tcp_connect(address, None),
+        let connecting = if is_local {
+            node.tcp_connect((Ipv4Addr::LOCALHOST, address.port()).into(), None)
+        } else {
+            router.tcp_connect(address, None)
         };
         if let Ok(Ok(server)) = timeout(CONNECT_TIMEOUT, connecting).await {
             return Some((address, server));

@@ -78,18 +78,15 @@ fn of_ingress<'a>(
     addresses: &[IpAddr],
     nodes: &[Ipv4Addr],
 ) -> Publication<'a> {
-    let ingress = [config.ingress.http_port, config.ingress.https_port]
-        .into_iter()
-        .flatten();
-    let ingress = ingress
-        .filter(|_| !demand.ingresses.is_empty())
-        .map(|port| (Protocol::Tcp, port));
-    let gateways = demand
-        .gateway_marker
-        .iter()
-        .flat_map(|service| ports_of(service, |port| Some(port.port)));
+    let gateways = demand.gateway_marker.iter();
+    let mut ports =
+        Numbers::from_iter(gateways.flat_map(|service| ports_of(service, |port| Some(port.port))));
+    if !demand.ingresses.is_empty() {
+        let ingress = [config.ingress.http_port, config.ingress.https_port];
+        ports.extend(ingress.into_iter().flatten().map(|port| (Protocol::Tcp, port)));
+    }
     Publication {
-        service: service(name, addresses, ingress.chain(gateways).collect(), nodes),
+        service: service(name, addresses, ports, nodes),
         // The switch passes these ports on as they are, whether they are the Ingress's or a Gateway's.
         role: Role::Ingress(Greeting::Opaque),
         owner: Owner::Ingresses,

@@ -225,17 +225,16 @@ pub(super) fn patch(status: &NodeStatus, stored: Option<&NodeStatus>) -> serde_j
 
 /// Lists the node's local addresses as internal, and the published one as external if it is not among them.
 fn addresses(ips: &[IpAddr], published: IpAddr, name: &str) -> Vec<NodeAddress> {
-    let internal = ips.iter().map(|ip| ("InternalIP", ip.to_string()));
-    // Load balancers show only external addresses once a node has one, so the local address of the other
-    // family is external too.
-    let other_family = ips.iter().filter(|ip| ip.is_ipv4() != published.is_ipv4());
-    let external = std::iter::once(&published)
-        .chain(other_family)
-        .filter(|_| !ips.contains(&published))
-        .map(|ip| ("ExternalIP", ip.to_string()));
-    internal
-        .chain(external)
-        .chain([("Hostname", name.to_owned())])
+    let mut all = Vec::from_iter(ips.iter().map(|ip| ("InternalIP", ip.to_string())));
+    if !ips.contains(&published) {
+        // Load balancers show only external addresses once a node has one, so the local address of the other
+        // family is external too.
+        let other_family = ips.iter().filter(|ip| ip.is_ipv4() != published.is_ipv4());
+        let external = std::iter::once(&published).chain(other_family);
+        all.extend(external.map(|ip| ("ExternalIP", ip.to_string())));
+    }
+    all.push(("Hostname", name.to_owned()));
+    all.into_iter()
         .map(|(kind, address)| NodeAddress {
             type_: kind.into(),
             address,

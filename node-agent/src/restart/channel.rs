@@ -36,10 +36,10 @@ fn address(dir: &File) -> io::Result<SockAddr> {
 }
 
 fn check_user(peer: impl AsFd) -> io::Result<()> {
-    match rustix::net::sockopt::socket_peercred(peer)?.uid == rustix::process::geteuid() {
-        true => Ok(()),
-        false => Err(io::ErrorKind::PermissionDenied.into()),
+    if rustix::net::sockopt::socket_peercred(peer)?.uid != rustix::process::geteuid() {
+        return Err(io::ErrorKind::PermissionDenied.into());
     }
+    Ok(())
 }
 
 pub(super) fn listen(dir: &Path) -> io::Result<UnixListener> {

@@ -144,9 +144,10 @@ impl Sampler {
         Some(PodUsage {
             cgroup: format!("/{}", pod_path(&config.dirs.run, &pod)),
             usage,
-            interfaces: match pod.uses_host_network() {
-                true => Vec::new(),
-                false => host::interfaces(supervisor),
+            interfaces: if pod.uses_host_network() {
+                Vec::new()
+            } else {
+                host::interfaces(supervisor)
             },
             containers,
             pod,

@@ -93,7 +93,10 @@ impl PhysicalDevice {
         let is_closed = rootless
             && !entry.edits.device_nodes.is_empty()
             && self.own.iter().all(|node| access(node, Access::READ_OK).is_err());
-        let node = self.own.last().filter(|_| is_closed)?;
+        if !is_closed {
+            return None;
+        }
+        let node = self.own.last()?;
         Some(match node.metadata() {
             Ok(device) => format!(
                 "the node's user may not open {node:?}; {}",

@@ -336,7 +336,10 @@ impl State {
 
     /// Returns the IDs that a plugin may be asked for.
     pub fn choose_ids(&self, request: &Request<'_>) -> Option<Choice<String>> {
-        let plugin = self.plugins.get(request.resource).filter(|_| self.owns_machine)?;
+        if !self.owns_machine {
+            return None;
+        }
+        let plugin = self.plugins.get(request.resource)?;
         let from_cdi: Vec<_> = self
             .competitors(request)
             .filter(|other| matches!(&other.devices, HeldDevices::Cdi(all) if !all.is_empty()))

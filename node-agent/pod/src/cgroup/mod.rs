@@ -178,7 +178,9 @@ pub(crate) fn as_update(support: &Support, mut resources: Value) -> Value {
 /// Removes the settings of those controllers that the node's cgroups lack, because they have no file to be
 /// written to.
 fn without_missing(support: &Support, mut resources: Value) -> Value {
-    if let Some(sections) = resources.as_object_mut().filter(|_| support.any) {
+    if support.any
+        && let Some(sections) = resources.as_object_mut()
+    {
         for controller in support.missing() {
             sections.remove(controller);
         }

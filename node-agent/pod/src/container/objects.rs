@@ -44,9 +44,10 @@ where
     let started = tokio::time::Instant::now();
     let reads = futures::stream::iter(names).map(|name| {
         let api = api.clone();
-        let timeout = match cache.lock().contains_key(&name) {
-            true => REFRESH_TIMEOUT.saturating_sub(started.elapsed()),
-            false => Duration::MAX,
+        let timeout = if cache.lock().contains_key(&name) {
+            REFRESH_TIMEOUT.saturating_sub(started.elapsed())
+        } else {
+            Duration::MAX
         };
         async move {
             let answer = tokio::time::timeout(timeout, api.get_opt(&name)).await;

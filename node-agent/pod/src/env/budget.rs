@@ -55,10 +55,12 @@ impl Budget {
     /// Takes `bytes`. After one failure, every call fails.
     pub(super) fn take(&self, bytes: usize) -> Result<(), Error> {
         self.used.set(self.used.get().saturating_add(bytes));
-        match self.used.get() > self.max {
-            true if self.max == MAX_BYTES => Err(Error::TooLarge),
-            true => Err(Error::PodTooLarge),
-            false => Ok(()),
+        if self.used.get() <= self.max {
+            Ok(())
+        } else if self.max == MAX_BYTES {
+            Err(Error::TooLarge)
+        } else {
+            Err(Error::PodTooLarge)
         }
     }
 }

@@ -111,7 +111,11 @@ impl Limits {
         }
         // New pod-level resources are applied in a step of their own.
         let pod_follows = container.is_some() && resize::is_pod_changing(pod, view);
-        let whole = if_lower(pod_limit(pod), now.and_then(|now| now.pod)).filter(|_| !pod_follows);
+        let whole = if pod_follows {
+            None
+        } else {
+            if_lower(pod_limit(pod), now.and_then(|now| now.pod))
+        };
         let is_lowered = whole.is_some() || containers.iter().any(|container| container.bytes.is_some());
         is_lowered.then_some(Self {
             containers,

@@ -109,7 +109,9 @@ fn shared(smaps: impl BufRead) -> io::Result<u64> {
         let line = String::from_utf8_lossy(&line);
         let columns: Vec<&str> = line.splitn(6, ' ').collect();
         if columns[0].ends_with(':') {
-            sum += proc_bytes(&line, "Pss").filter(|_| is_counted).unwrap_or(0);
+            if is_counted {
+                sum += proc_bytes(&line, "Pss").unwrap_or(0);
+            }
         } else if let [_, permissions, _, _, _, name] = columns[..] {
             let is_memory = SHARED_MEMORY
                 .iter()

@@ -56,9 +56,10 @@ impl Endpoint {
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.host.contains(':') {
-            true => write!(f, "[{}]:{}", self.host, self.port),
-            false => write!(f, "{}:{}", self.host, self.port),
+        if self.host.contains(':') {
+            write!(f, "[{}]:{}", self.host, self.port)
+        } else {
+            write!(f, "{}:{}", self.host, self.port)
         }
     }
 }
@@ -126,8 +127,10 @@ impl Client {
         let mut failed = None;
         let mut errored = None;
         for address in addresses {
-            let inside = self.confined_at.filter(|_| address.ip().is_loopback());
-            let inside = inside.and_then(|ip| self.network.as_ref()?.pod(ip));
+            let inside = match (self.confined_at, &self.network) {
+                (Some(ip), Some(network)) if address.ip().is_loopback() => network.pod(ip),
+                _ => None,
+            };
             let connected = match (inside, &self.network) {
                 (Some(namespace), _) => namespace.tcp_connect(address, None).await,
                 (None, Some(network)) if !self.is_host_network || network.is_redirected(address.ip()) => {

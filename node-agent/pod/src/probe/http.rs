@@ -52,9 +52,9 @@ pub(crate) async fn request(
     let follow = async {
         for _ in 0..MAX_REQUESTS {
             let answer = exchange(client, endpoint, &url, &headers, http2).await?;
-            let status = answer.status().as_u16();
-            let location = answer.headers().get(LOCATION);
-            let Some(location) = location.filter(|_| matches!(status, 301..=303 | 307 | 308)) else {
+            let (301..=303 | 307 | 308, Some(location)) =
+                (answer.status().as_u16(), answer.headers().get(LOCATION))
+            else {
                 return Ok(answer);
             };
             let location = String::from_utf8_lossy(location.as_bytes());
@@ -149,9 +149,10 @@ async fn exchange(
     let host = host.as_ref().and_then(|host| host.to_str().ok());
     let host = host.unwrap_or(&url[Position::BeforeHost..Position::AfterPort]);
     let target = &url[Position::BeforePath..Position::AfterQuery];
-    let request = match http2 {
-        true => Request::get(format!("{}://{host}{target}", url.scheme())),
-        false => Request::get(target).header(HOST, host),
+    let request = if http2 {
+        Request::get(format!("{}://{host}{target}", url.scheme()))
+    } else {
+        Request::get(target).header(HOST, host)
     };
     let mut request = request
         .body(Empty::<Bytes>::new())
@@ -241,9 +242,10 @@ mod tests {
         let secure = action["scheme"] == "HTTPS";
         let _server = AbortOnDropHandle::new(tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let stream = match secure {
-                    true => Either::Left(acceptor.accept(stream).await.unwrap()),
-                    false => Either::Right(stream),
+                let stream = if secure {
+                    Either::Left(acceptor.accept(stream).await.unwrap())
+                } else {
+                    Either::Right(stream)
                 };
                 let service = hyper::service::service_fn(|request| {
                     std::future::ready(Ok::<_, Infallible>(answer(&request)))

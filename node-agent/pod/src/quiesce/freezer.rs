@@ -23,8 +23,10 @@ impl Freezer {
     /// Returns the freezer of the pod with this run directory.
     pub fn of(dir: &Path) -> Result<Self, Cause> {
         let pod = inspect(dir)?.ok_or(Cause::Changing)?;
-        let has_all = pod.containers.iter().all(|container| container.cgroup.is_some());
-        let freezer = match pod.cgroup.filter(|_| has_all).ok_or(Cause::NoFreezer)? {
+        if pod.containers.iter().any(|container| container.cgroup.is_none()) {
+            return Err(Cause::NoFreezer);
+        }
+        let freezer = match pod.cgroup.ok_or(Cause::NoFreezer)? {
             CgroupDirs::V2(dir) => Self::V2(dir),
             // A pod has the same path in every hierarchy.
             CgroupDirs::V1 { memory, .. } => {

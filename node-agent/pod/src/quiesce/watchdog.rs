@@ -195,9 +195,11 @@ struct Pause<'a> {
 impl Pause<'_> {
     /// Pauses the pod, waits for the agent, and verifies that the pod was still.
     fn hold(&self, journal: &mut Journal<'_>) -> Result<(), Cause> {
-        let tick = || match self.is_released(POLL_INTERVAL)? {
-            true => Err(Cause::Cancelled),
-            false => Ok(()),
+        let tick = || {
+            if self.is_released(POLL_INTERVAL)? {
+                return Err(Cause::Cancelled);
+            }
+            Ok(())
         };
         let was_still = match &self.request.method {
             Method::Idle => return self.wait_for_agent(),

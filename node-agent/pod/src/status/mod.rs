@@ -215,26 +215,28 @@ fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestam
         }
     };
     let running = instance.state.started_at().is_some();
-    let has_instance = container_id.is_some();
+    // The image ID and the user belong to an instance, so they are empty before the first one.
+    let (image_id, user) = match container_id {
+        Some(_) => (instance.image_id.clone(), instance.user.clone()),
+        None => (String::new(), None),
+    };
     // While a container is replaced, its new resources must not appear beside the previous instance.
     let has_resources = running || instance.state.ended().is_some_and(|ended| !ended.again);
     // The status has the applied and the allocated resources. Both are omitted for a container that requests
     // none.
     let granted = match &view.resize_pending {
         Some(pending) => pending.allocated.get(&container.name),
-        None => container.resources.as_ref().filter(|_| has_resources),
+        None if has_resources => container.resources.as_ref(),
+        None => None,
     };
-    let amounts = (instance.given.as_ref().filter(|_| running))
+    let applied = if running { instance.given.as_ref() } else { None };
+    let amounts = applied
         .or(granted)
         .filter(|amounts| amounts.limits.is_some() || amounts.requests.is_some());
     ContainerStatus {
         name: container.name.clone(),
         image: container.image.clone().unwrap_or_default(),
-        // The image ID belongs to an instance, so it is empty before the first one.
-        image_id: container_id
-            .as_ref()
-            .map(|_| instance.image_id.clone())
-            .unwrap_or_default(),
+        image_id,
         container_id,
         restart_count: i32::try_from(restarts).unwrap_or(i32::MAX),
         ready: is_ready(pod, container, instance),
@@ -245,7 +247,7 @@ fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestam
         resources: amounts.cloned(),
         allocated_resources: granted.and_then(|granted| granted.requests.clone()),
         allocated_resources_status: view.device_health.get(&container.name).cloned(),
-        user: instance.user.clone().filter(|_| has_instance),
+        user,
         ..ContainerStatus::default()
     }
 }

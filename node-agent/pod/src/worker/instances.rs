@@ -236,10 +236,13 @@ impl Worker {
 
     pub(super) fn image(&mut self, name: String, image: Option<String>, result: Result<Source, PullFailure>) {
         // The container's image may have changed meanwhile; the new one is already being pulled.
-        let wanted = self
+        if self
             .container(&name)
-            .is_some_and(|container| container.image == image);
-        let Some(instance) = self.view.containers.get_mut(&name).filter(|_| wanted) else {
+            .is_none_or(|container| container.image != image)
+        {
+            return;
+        }
+        let Some(instance) = self.view.containers.get_mut(&name) else {
             return;
         };
         match result {

@@ -275,7 +275,7 @@ impl Worker {
                     self.context.volumes.csi().refresh(pod::uid(&self.pod));
                 }
                 // As under the kubelet, a change of the pod refreshes its ConfigMaps and Secrets too.
-                if let Some(refresh) = self.refresh.as_ref().filter(|_| is_changed) {
+                if is_changed && let Some(refresh) = &self.refresh {
                     refresh.wake();
                 }
             }

@@ -123,10 +123,11 @@ impl KubeletSocket {
 
 /// Returns a loopback address if the node was told to stay off the network.
 fn loopback_only(node_ip: Option<IpAddr>, node_ports: &[IpAddr]) -> Option<IpAddr> {
-    let of_ports = node_ports
-        .first()
-        .filter(|_| node_ports.iter().all(IpAddr::is_loopback));
-    node_ip.filter(IpAddr::is_loopback).or(of_ports.copied())
+    match node_ip {
+        Some(ip) if ip.is_loopback() => Some(ip),
+        _ if node_ports.iter().all(IpAddr::is_loopback) => node_ports.first().copied(),
+        _ => None,
+    }
 }
 
 /// Takes any free port if another cluster or a kubelet on this machine has the preferred one.

@@ -94,10 +94,11 @@ impl Evictor {
             let observations = self.observe().await;
             let mut delay = pressure::interval(&observations);
             if observations.iter().any(Observation::is_low) {
-                delay = match self.relieve_pressure().await {
-                    true => Duration::ZERO,
+                delay = if self.relieve_pressure().await {
+                    Duration::ZERO
+                } else {
                     // Measuring every pod is too costly to repeat at once.
-                    false => pressure::MAX_INTERVAL,
+                    pressure::MAX_INTERVAL
                 };
             }
             tokio::time::sleep(delay).await;

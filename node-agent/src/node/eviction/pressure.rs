@@ -64,9 +64,10 @@ fn measure(signal: Signal, data_dir: &Path) -> Option<(u64, u64)> {
     let disk = |dir: &Path| {
         let disk = rustix::fs::statvfs(dir).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-        Some(match signal.is_bytes() {
-            true => (bytes(disk.f_bavail), bytes(disk.f_blocks)),
-            false => (disk.f_favail, disk.f_files),
+        Some(if signal.is_bytes() {
+            (bytes(disk.f_bavail), bytes(disk.f_blocks))
+        } else {
+            (disk.f_favail, disk.f_files)
         })
     };
     match signal {
@@ -94,9 +95,10 @@ fn measure(signal: Signal, data_dir: &Path) -> Option<(u64, u64)> {
 /// Returns the delay until the next measurement: short only while a signal is close to its threshold.
 pub(super) fn interval(observations: &[Observation]) -> Duration {
     let until_low = observations.iter().map(|observation| {
-        let rate = match observation.threshold.signal.is_bytes() {
-            true => BYTES_PER_SECOND,
-            false => ITEMS_PER_SECOND,
+        let rate = if observation.threshold.signal.is_bytes() {
+            BYTES_PER_SECOND
+        } else {
+            ITEMS_PER_SECOND
         };
         Duration::from_secs(observation.available.saturating_sub(observation.level) / rate)
     });
