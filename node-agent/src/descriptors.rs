@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_becomes_the_highest_allowed_and_is_told() {
+    fn the_limit_becomes_the_highest_allowed_and_is_reported() {
         raise();
         let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
         assert_eq!(soft, hard);

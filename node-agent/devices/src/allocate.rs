@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{
     AllocationFileError, Devices, Edits, ResolveError, Watching,
-    allocations::{HeldDevices, Holding, PluginAllocation},
+    allocations::{Allocation, HeldDevices, PluginAllocation},
     edits::InvalidField,
     is_resource_name,
     plugin::{CALL_TIMEOUT, Connection, response::NVIDIA_KIND},
@@ -135,10 +135,10 @@ impl Devices {
             let state = self.0.state.borrow();
             let held = state
                 .allocations
-                .holdings()
-                .find(|(uid, holding)| request.owns(uid, holding));
+                .iter()
+                .find(|(uid, allocation)| request.owns(uid, allocation));
             (
-                held.map(|(_, holding)| holding.clone()),
+                held.map(|(_, allocation)| allocation.clone()),
                 state
                     .plugins
                     .get(request.resource)
@@ -186,8 +186,8 @@ impl Devices {
         request: &Request<'_>,
         plugin: &Connection,
     ) -> Result<(Vec<String>, Edits), Cause> {
-        let turn = self.0.turns.lock(request.resource.to_owned());
-        let _turn = timeout(CALL_TIMEOUT, turn).await.map_err(|_| Cause::Busy)?;
+        let lock = self.0.resource_locks.lock(request.resource.to_owned());
+        let _guard = timeout(CALL_TIMEOUT, lock).await.map_err(|_| Cause::Busy)?;
         let choice = self
             .0
             .state
@@ -217,11 +217,11 @@ impl Devices {
         self.0.state.send_if_modified(|state| {
             conflict = state.conflict(request, &nodes);
             if conflict.is_none() {
-                let holding = Holding {
+                let allocation = Allocation {
                     response: Some(response),
-                    ..request.holding(HeldDevices::Plugin { ids, nodes })
+                    ..request.allocation(HeldDevices::Plugin { ids, nodes })
                 };
-                state.allocations.record(request.uid, holding);
+                state.allocations.record(request.uid, allocation);
             }
             false
         });

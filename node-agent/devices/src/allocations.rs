@@ -33,12 +33,12 @@ pub(crate) struct Allocations {
     /// Every resource that this node has offered, with its capacity while a plugin is responsible for it.
     pub resources: BTreeMap<String, Option<usize>>,
     /// By pod UID.
-    pub pods: BTreeMap<String, Vec<Holding>>,
+    pub pods: BTreeMap<String, Vec<Allocation>>,
 }
 
 /// The devices of one resource that one container has.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Holding {
+pub(crate) struct Allocation {
     pub container: String,
     pub resource: String,
     pub devices: HeldDevices,
@@ -98,17 +98,17 @@ impl Allocations {
         write().map_err(|error| AllocationFileError::Write(path.to_owned(), error))
     }
 
-    /// Returns all holdings, each with its pod's UID.
-    pub fn holdings(&self) -> impl Iterator<Item = (&str, &Holding)> {
+    /// Returns all allocations, each with its pod's UID.
+    pub fn allocations(&self) -> impl Iterator<Item = (&str, &Allocation)> {
         self.pods
             .iter()
-            .flat_map(|(uid, all)| all.iter().map(move |holding| (uid.as_str(), holding)))
+            .flat_map(|(uid, all)| all.iter().map(move |allocation| (uid.as_str(), allocation)))
     }
 
-    /// Records a holding in place of the container's previous one.
-    pub fn record(&mut self, uid: &str, holding: Holding) {
+    /// Records an allocation in place of the container's previous one.
+    pub fn record(&mut self, uid: &str, allocation: Allocation) {
         let all = self.pods.entry(uid.to_owned()).or_default();
-        all.retain(|old| (&old.container, &old.resource) != (&holding.container, &holding.resource));
-        all.push(holding);
+        all.retain(|old| (&old.container, &old.resource) != (&allocation.container, &allocation.resource));
+        all.push(allocation);
     }
 }

@@ -29,7 +29,7 @@ impl Devices {
 impl HealthWatch {
     /// Returns the health of the pod's devices, or `None` if it holds none.
     pub fn read(&mut self, uid: &str) -> Option<DeviceHealth> {
-        let health = of_pod(&self.state.borrow_and_update(), uid);
+        let health = pod_health(&self.state.borrow_and_update(), uid);
         self.has_devices = !health.is_empty();
         self.has_devices.then_some(health)
     }
@@ -43,13 +43,13 @@ impl HealthWatch {
     }
 }
 
-fn of_pod(state: &State, uid: &str) -> DeviceHealth {
+fn pod_health(state: &State, uid: &str) -> DeviceHealth {
     let mut health = DeviceHealth::new();
-    for holding in state.allocations.pods.get(uid).into_iter().flatten() {
-        let HeldDevices::Plugin { ids, .. } = &holding.devices else {
+    for allocation in state.allocations.pods.get(uid).into_iter().flatten() {
+        let HeldDevices::Plugin { ids, .. } = &allocation.devices else {
             continue;
         };
-        let plugin = state.plugins.get(&holding.resource);
+        let plugin = state.plugins.get(&allocation.resource);
         let describe = |id: &String| {
             let health = match plugin.and_then(|plugin| plugin.devices.get(id)) {
                 Some(true) => "Healthy",
@@ -62,9 +62,9 @@ fn of_pod(state: &State, uid: &str) -> DeviceHealth {
                 ..ResourceHealth::default()
             }
         };
-        let statuses = health.entry(holding.container.clone()).or_default();
+        let statuses = health.entry(allocation.container.clone()).or_default();
         statuses.push(ResourceStatus {
-            name: holding.resource.clone(),
+            name: allocation.resource.clone(),
             resources: Some(ids.iter().map(describe).collect()),
         });
     }

@@ -4,7 +4,7 @@
 //! `cdi` and `plugin` fill the `state`. [`Devices::allocate`] chooses from it when a container is created,
 //! records the choice in the `allocations`, and returns the [`Edits`] to the container's OCI configuration.
 //!
-//! The *catalog* is the content of the CDI files, and a *holding* is the devices of one resource that one
+//! The *catalog* is the content of the CDI files, and an *allocation* is the devices of one resource that one
 //! container has.
 
 mod access;
@@ -72,7 +72,7 @@ struct Inner {
     /// Orders the reads of CDI files and the writes of the allocations.
     files: Lane,
     /// Allows one allocation at a time per resource, so that a hung plugin blocks no other.
-    turns: Locks<String>,
+    resource_locks: Locks<String>,
     recheck: Notify,
 }
 
@@ -101,7 +101,7 @@ impl Devices {
             state: watch::Sender::new(State::new(allocations, shares, owns_machine)),
             report: watch::Sender::default(),
             files: Lane::default(),
-            turns: Locks::new(),
+            resource_locks: Locks::new(),
             recheck: Notify::new(),
         }));
         let watch = devices.read_cdi(Watching::Yes).await;

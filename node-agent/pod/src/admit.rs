@@ -150,12 +150,12 @@ pub(crate) fn is_refused(pod: &Pod, view: &View) -> bool {
     }
     // After a reboot, only the status in the API is left.
     let message = pod.status.as_ref().and_then(|status| status.message.as_ref());
-    pod.has_ended() && message.is_some_and(|message| Cause::of_stored(None, message) == Cause::Rejection)
+    pod.has_ended() && message.is_some_and(|message| Cause::from_stored(None, message) == Cause::Rejection)
 }
 
 fn forbidden_sysctl(pod: &Pod, allowed: &[String]) -> Option<String> {
     let spec = pod.spec.as_ref()?;
-    sysctls::of(pod).find_map(|sysctl| {
+    sysctls::from_pod(pod).find_map(|sysctl| {
         let name = sysctl.name;
         let is_allowed = |pattern: &String| match pattern.strip_suffix('*') {
             Some(prefix) => name.starts_with(prefix),
@@ -208,7 +208,7 @@ fn namespace(sysctl: &str) -> Option<&'static str> {
 /// Returns whether a container requests an AppArmor profile. An ephemeral container fails alone.
 fn wants_apparmor_profile(pod: &Pod) -> bool {
     pod.init_and_main_containers()
-        .any(|container| Request::of(pod, container).is_profile())
+        .any(|container| Request::for_container(pod, container).is_profile())
 }
 
 #[cfg(test)]

@@ -92,7 +92,7 @@ impl Rank {
 }
 
 impl Allocation {
-    fn of(pod: &Pod) -> Self {
+    fn from_pod(pod: &Pod) -> Self {
         let containers = pod::containers(pod);
         let requests = containers
             .iter()
@@ -142,14 +142,14 @@ impl Allocations {
     pub fn restore(&self, pod: &Pod) {
         self.pods
             .lock()
-            .insert(pod::uid(pod).to_owned(), Allocation::of(pod));
+            .insert(pod::uid(pod).to_owned(), Allocation::from_pod(pod));
     }
 
     /// Records a new pod if it fits. Resources that `allocatable` lacks are not checked: they may belong to
     /// the whole cluster.
     pub fn admit(&self, pod: &Pod, allocatable: &Amounts) -> Result<(), Conflict> {
         let mut pods = self.pods.lock();
-        let wanted = Allocation::of(pod);
+        let wanted = Allocation::from_pod(pod);
         let used = total_requests(&pods, allocatable);
         check_growth(&used, &Amounts::new(), &wanted.requests, allocatable)?;
         let mut taken = pods.values().flat_map(|other| &other.ports);
@@ -168,7 +168,7 @@ impl Allocations {
     /// before it. Otherwise defers the resize, unless it exceeds the node. A released pod stays released.
     pub fn resize(&self, pod: &Pod, allocatable: &Amounts) -> Result<(), Conflict> {
         let mut pods = self.pods.lock();
-        let wanted = Allocation::of(pod);
+        let wanted = Allocation::from_pod(pod);
         let Some(own) = pods.get_mut(pod::uid(pod)) else {
             return Ok(());
         };

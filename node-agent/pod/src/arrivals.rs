@@ -19,9 +19,9 @@ pub(crate) enum Lookup {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Arrivals(VecDeque<(Pod, Lookup)>);
+pub(super) struct AdmissionQueue(VecDeque<(Pod, Lookup)>);
 
-impl Arrivals {
+impl AdmissionQueue {
     /// Adds a pod at the end, or replaces an earlier version in its place.
     pub fn push(&mut self, pod: Pod) {
         match self.0.iter_mut().find(|(known, _)| uid(known) == uid(&pod)) {
@@ -39,11 +39,11 @@ impl Arrivals {
         self.0.is_empty()
     }
 
-    /// Removes the first pod if `decide` has a verdict for it.
+    /// Removes the first pod if `decide` has a decision for it.
     pub fn pop<T>(&mut self, decide: impl FnOnce(&Pod, &Lookup) -> Option<T>) -> Option<(Pod, T)> {
         let (pod, lookup) = self.0.front()?;
-        let verdict = decide(pod, lookup)?;
-        self.0.pop_front().map(|(pod, _)| (pod, verdict))
+        let decision = decide(pod, lookup)?;
+        self.0.pop_front().map(|(pod, _)| (pod, decision))
     }
 
     /// Returns whether the first pod needs a new lookup. The caller then starts one, in place of any that is
@@ -72,8 +72,8 @@ impl Arrivals {
 mod tests {
     use super::*;
 
-    fn arrivals(uids: &[&str]) -> Arrivals {
-        let mut arrivals = Arrivals::default();
+    fn arrivals(uids: &[&str]) -> AdmissionQueue {
+        let mut arrivals = AdmissionQueue::default();
         uids.iter().for_each(|uid| arrivals.push(pod(uid)));
         arrivals
     }
@@ -83,7 +83,7 @@ mod tests {
     }
 
     /// Returns the pods that can be decided now. Those named `big…` do not fit.
-    fn decided(arrivals: &mut Arrivals) -> Vec<String> {
+    fn decided(arrivals: &mut AdmissionQueue) -> Vec<String> {
         let decide = |pod: &Pod, lookup: &Lookup| {
             (!uid(pod).starts_with("big") || matches!(lookup, Lookup::Done(_))).then_some(())
         };

@@ -51,14 +51,14 @@ pub(crate) async fn retry<F: Future<Output = Result<(), volume::Error>>>(
     }
 }
 
-/// The remains of the pods that the agent found at its start, by UID. An entry stays until the worker of its
+/// The files of the pods that the agent found at its start, by UID. An entry stays until the worker of its
 /// pod has removed all of it, or until the pod is known to be gone without a worker.
 #[derive(Debug, Default)]
-pub(crate) struct Leftovers(BTreeMap<String, Remains>);
+pub(crate) struct Leftovers(BTreeMap<String, PodFiles>);
 
 /// The directories of one pod. Its devices, addresses and CSI volumes are found by its UID.
 #[derive(Debug, Default)]
-struct Remains {
+struct PodFiles {
     run: Option<PathBuf>,
     /// Data and logs.
     data: Vec<PathBuf>,
@@ -78,7 +78,7 @@ impl Leftovers {
 
     /// Lists the pods that have a directory, and adds the `holders` of things that outlast the directories.
     fn find(dirs: &NodeDirs, holders: impl Iterator<Item = String>) -> io::Result<Self> {
-        let mut pods = BTreeMap::from_iter(holders.map(|uid| (uid, Remains::default())));
+        let mut pods = BTreeMap::from_iter(holders.map(|uid| (uid, PodFiles::default())));
         for dir in supervisors::pod_dirs(&dirs.run)? {
             if let Some(uid) = uid_of(&dir) {
                 pods.entry(uid).or_default().run = Some(dir);
@@ -106,16 +106,16 @@ impl Leftovers {
     /// Stops and removes the pods whose UID `is_gone`. Each has a task of its own, so that the failure of one
     /// keeps no other's volumes or devices.
     pub fn remove(&mut self, context: &Arc<Context>, is_gone: impl Fn(&str) -> bool) {
-        for (uid, remains) in self.0.extract_if(.., |uid, _| is_gone(uid)) {
+        for (uid, files) in self.0.extract_if(.., |uid, _| is_gone(uid)) {
             let context = Arc::clone(context);
-            tokio::spawn(async move { retry(&context, None, || remains.remove(&context, &uid)).await });
+            tokio::spawn(async move { retry(&context, None, || files.remove(&context, &uid)).await });
         }
     }
 }
 
-impl Remains {
+impl PodFiles {
     async fn remove(&self, context: &Context, uid: &str) -> Result<(), volume::Error> {
-        debug!(uid, remains = ?self, "remove the files of a deleted pod");
+        debug!(uid, files = ?self, "remove the files of a deleted pod");
         if let Some(dir) = self.run.clone() {
             let stopped = blocking(move || supervisors::stop(&dir));
             stopped.await.map_err(volume::Error::Remove)?;
@@ -158,8 +158,8 @@ mod tests {
         }
         let Leftovers(mut found) = Leftovers::find(&dirs, (8..16).map(text)).unwrap();
         for uid in 1..16 {
-            let remains = found.remove(&text(uid)).unwrap();
-            assert_eq!([&remains.data, remains.run.as_slice()].concat(), parts(uid));
+            let files = found.remove(&text(uid)).unwrap();
+            assert_eq!([&files.data, files.run.as_slice()].concat(), parts(uid));
         }
         assert!(found.is_empty(), "{found:?}");
     }

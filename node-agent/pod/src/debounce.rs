@@ -47,7 +47,7 @@ pub(crate) struct Debouncer(Arc<()>);
 
 impl Debouncer {
     /// Waits for `replaced`, or until the delay is over. An urgent delay does not grow.
-    pub async fn hold(&self, delay: &Delay, is_urgent: bool, replaced: impl Future) {
+    pub async fn wait(&self, delay: &Delay, is_urgent: bool, replaced: impl Future) {
         let held = Arc::clone(&self.0);
         let begun = Instant::now();
         let mut replaced = std::pin::pin!(replaced);
@@ -81,9 +81,9 @@ mod tests {
             (&JOB_RUN, false, 240, 500),
         ] {
             let begun = Instant::now();
-            futures::future::join_all((0..pods).map(|_| debouncer.hold(delay, is_urgent, pending::<()>())))
+            futures::future::join_all((0..pods).map(|_| debouncer.wait(delay, is_urgent, pending::<()>())))
                 .await;
-            debouncer.hold(delay, is_urgent, ready(())).await;
+            debouncer.wait(delay, is_urgent, ready(())).await;
             assert_eq!(begun.elapsed().as_millis(), millis);
         }
     }

@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 pub(crate) struct Discarder {
     slots: Arc<Semaphore>,
     /// Held during a read and the pause after it.
-    turn: Arc<Mutex<()>>,
+    reading: Arc<Mutex<()>>,
     closed: CancellationToken,
 }
 
@@ -33,7 +33,7 @@ impl Default for Discarder {
     fn default() -> Self {
         Self {
             slots: Arc::new(Semaphore::new(MAX_PIPES)),
-            turn: Arc::default(),
+            reading: Arc::default(),
             closed: CancellationToken::new(),
         }
     }
@@ -52,12 +52,12 @@ impl Discarder {
             );
             return;
         };
-        let turn = Arc::clone(&self.turn);
+        let reading = Arc::clone(&self.reading);
         let discard = async move {
             let _held = (slot, permit);
-            // A silent pipe waits for its first byte, and so holds neither the turn nor a buffer.
+            // A silent pipe waits for its first byte, and so holds neither the lock nor a buffer.
             while let Ok(1..) = pipe.read(&mut [0]).await {
-                let _turn = turn.lock().await;
+                let _guard = reading.lock().await;
                 // The next read finds the end or an error again.
                 let _ = pipe.read(&mut vec![0; CHUNK_BYTES]).now_or_never();
                 tokio::time::sleep(PAUSE).await;

@@ -224,8 +224,13 @@ impl Resolver {
 }
 
 /// Returns the `resolv.conf` of a pod in `namespace` without DNS settings of its own, given the host's.
-pub fn default_resolv_conf(of_host: &str, namespace: &str, domain: &str, dns: std::net::Ipv4Addr) -> String {
-    Resolver::parse(of_host)
+pub fn default_resolv_conf(
+    host_text: &str,
+    namespace: &str,
+    domain: &str,
+    dns: std::net::Ipv4Addr,
+) -> String {
+    Resolver::parse(host_text)
         .cluster_first(namespace, domain, dns)
         .text()
 }
@@ -353,15 +358,15 @@ mod tests {
             ),
             ..cluster()
         };
-        let of = |host_network: bool| {
+        let render = |host_network: bool| {
             let spec = json!({"containers": [], "dnsPolicy": "Default", "hostNetwork": host_network});
             resolv_conf(&pod(spec), &host)
         };
         assert_eq!(
-            of(false),
+            render(false),
             "search lan\nnameserver 10.96.0.10\nnameserver 192.0.2.53\n"
         );
-        assert_eq!(Some(&*of(true)), host.host_resolv_conf);
+        assert_eq!(Some(&*render(true)), host.host_resolv_conf);
         for host_resolv_conf in ["nameserver fe80::1%eth0\n", ""] {
             let host = Cluster {
                 host_resolv_conf: Some(host_resolv_conf),
@@ -438,10 +443,10 @@ mod tests {
 
     #[test]
     fn an_override_replaces_the_hostname() {
-        let of = |spec| hostname(&pod(spec), "node", "cluster.local");
-        assert_eq!(of(json!({"containers": [], "hostname": "a"})), "a");
+        let render = |spec| hostname(&pod(spec), "node", "cluster.local");
+        assert_eq!(render(json!({"containers": [], "hostname": "a"})), "a");
         assert_eq!(
-            of(json!({"containers": [], "hostname": "a", "hostnameOverride": "b.test"})),
+            render(json!({"containers": [], "hostname": "a", "hostnameOverride": "b.test"})),
             "b.test"
         );
     }

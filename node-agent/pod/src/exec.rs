@@ -194,11 +194,11 @@ async fn start(
 ) -> Result<(KillOnDrop, Streams, oneshot::Receiver<Exit>), ExecError> {
     // A caller that gives up while the supervisor is busy leaves no task behind, so waiting commands cannot
     // pile up.
-    let turn = handle.exec_turn().await;
+    let guard = handle.lock_exec_start().await;
     let handle = Arc::clone(handle);
     let started = tokio::spawn(async move {
         let (exec, streams, exit) = handle.exec(exec).await?;
-        drop(turn);
+        drop(guard);
         let handle = Some(handle);
         Ok((KillOnDrop { handle, exec }, streams, exit))
     });

@@ -38,7 +38,7 @@ pub(crate) enum Cause {
 impl Cause {
     /// Recovers the cause of a failure that was stored. Neither `pod.json` nor the API has a field for it,
     /// and the reason `Evicted` occurs with every cause, so there is only the message to go by.
-    pub fn of_stored(reason: Option<&str>, message: &str) -> Self {
+    pub fn from_stored(reason: Option<&str>, message: &str) -> Self {
         if message.starts_with(REJECTED) {
             Self::Rejection
         } else if message.starts_with(NODE_WAS_LOW) || reason == Some(SHUTDOWN_REASON) {
@@ -85,7 +85,7 @@ impl Failure {
 impl From<(String, String)> for Failure {
     fn from((reason, message): (String, String)) -> Self {
         Self {
-            cause: Cause::of_stored(Some(&reason), &message),
+            cause: Cause::from_stored(Some(&reason), &message),
             reason,
             message,
         }

@@ -45,7 +45,7 @@ fn the_plan_and_the_status_cost_what_the_pod_suggests() {
             meter.measure("sandbox", || {
                 etc::write(dir.path(), &pod, None, &cluster).unwrap();
                 let limits = cgroup::initial_pod_resources(&Default::default(), &Capacity::default(), &pod);
-                (sysctls::of(&pod), limits)
+                (sysctls::for_sandbox(&pod), limits)
             });
             let mut view = View::default();
             meter.measure("follow", || view.follow(&pod, &pod));
@@ -117,8 +117,8 @@ fn configure_containers(objects: &Objects, meter: &mut Meter) {
 }
 
 fn configuration(pod: &Pod, container: &Container, args: Vec<String>, env: Vec<String>) -> serde_json::Value {
-    let of_pod = pod.spec.as_ref().and_then(|spec| spec.security_context.clone());
-    let run_as = run_as(&of_pod.unwrap_or_default(), &Default::default());
+    let security = pod.spec.as_ref().and_then(|spec| spec.security_context.clone());
+    let run_as = run_as(&security.unwrap_or_default(), &Default::default());
     let mounts = container.volume_mounts.iter().flatten();
     let binds = mounts.map(|mount| Bind {
         source: "/volume".into(),

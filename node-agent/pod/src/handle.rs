@@ -23,7 +23,7 @@ pub struct Handle {
     calls: Lane,
     /// Locked by each call, and by a pause: an exec in a frozen cgroup would hang the supervisor.
     gate: Arc<tokio::sync::Mutex<()>>,
-    /// See [`Handle::exec_turn`].
+    /// See [`Handle::lock_exec_start`].
     starting_exec: Arc<tokio::sync::Mutex<()>>,
     execs: Mutex<HashMap<u64, ExecExit>>,
     pub(crate) discarder: Discarder,
@@ -111,14 +111,16 @@ impl Handle {
     }
 
     /// Lists the containers once earlier calls have ended. Later calls wait until the guard is dropped.
-    pub(crate) async fn hold(self: &Arc<Self>) -> io::Result<(OwnedMutexGuard<()>, Vec<ContainerState>)> {
+    pub(crate) async fn block_calls(
+        self: &Arc<Self>,
+    ) -> io::Result<(OwnedMutexGuard<()>, Vec<ContainerState>)> {
         let this = Arc::clone(self);
         let guard = Arc::clone(&self.gate).lock_owned().await;
         Ok((guard, self.calls.run(move || this.pod.list()).await?))
     }
 
     /// Waits until no other probe or hook is being started.
-    pub(crate) async fn exec_turn(&self) -> OwnedMutexGuard<()> {
+    pub(crate) async fn lock_exec_start(&self) -> OwnedMutexGuard<()> {
         Arc::clone(&self.starting_exec).lock_owned().await
     }
 

@@ -68,7 +68,7 @@ pub use self::{
     instance_files::{discard, discard_instance},
     manager::Pods,
     probe::refused,
-    quiesce::{Paused, QuiesceError},
+    quiesce::{PausedPods, QuiesceError},
     runtime_class::HANDLERS as RUNTIME_HANDLERS,
     shared::{PodState, PodWorker},
     status::starting_reason,

@@ -60,8 +60,8 @@ pub(crate) struct Stop {
     pub pod_ip: IpAddr,
 }
 
-/// Runs the preStop hook, waits for the container's turn, sends the stop signal, and sends SIGKILL at the end
-/// of the grace period.
+/// Runs the preStop hook, waits for the containers in [`Stop::after`], sends the stop signal, and sends
+/// SIGKILL at the end of the grace period.
 pub(crate) async fn stop(context: Arc<Context>, pod: Arc<Pod>, handle: Arc<Handle>, stop: Stop) {
     if stop.grace_s == 0 {
         return kill(&handle, &stop.id).await;
@@ -97,9 +97,9 @@ pub(crate) async fn stop(context: Arc<Context>, pod: Arc<Pod>, handle: Arc<Handl
             () = tokio::time::sleep_until(deadline) => {}
         }
     }
-    let turn = futures::future::join_all(stop.after.iter().map(CancellationToken::cancelled));
+    let others_exited = futures::future::join_all(stop.after.iter().map(CancellationToken::cancelled));
     tokio::select! {
-        _ = turn => {}
+        _ = others_exited => {}
         () = stop.exited.cancelled() => return,
         () = tokio::time::sleep_until(deadline) => {}
     }
@@ -200,8 +200,8 @@ pub(crate) async fn hook(
     if let Some(http) = &hook.http_get {
         // Like the kubelet, ignore the status code of a hook.
         let caller = probe::Caller::Lifecycle;
-        let endpoint = probe::Endpoint::of(container, http.host.as_deref(), &http.port, ip)?;
-        let client = probe::Client::of(context, pod, ip);
+        let endpoint = probe::Endpoint::new(container, http.host.as_deref(), &http.port, ip)?;
+        let client = probe::Client::new(context, pod, ip);
         return probe::request(&client, &endpoint, http, caller, Duration::from_secs(3600))
             .await
             .map(drop)

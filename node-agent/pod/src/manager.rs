@@ -32,7 +32,7 @@ use tracing::debug;
 use crate::{
     admit,
     allocation::Allocations,
-    arrivals::Arrivals,
+    arrivals::AdmissionQueue,
     cleanup::Leftovers,
     confine,
     context::{Config, Context, Dependencies},
@@ -202,7 +202,7 @@ impl Pods {
         let mut events = skiff_node_client::retry::watch_needed(api, config, context.node.readiness.clone());
         let mut listing: Vec<Pod> = Vec::new();
         let mut trim_at = None;
-        let mut arrivals = Arrivals::default();
+        let mut arrivals = AdmissionQueue::default();
         let mut lookup = std::pin::pin!(Fuse::terminated());
         let mut first_list = Some(first_list);
         loop {
@@ -268,7 +268,7 @@ impl Pods {
 
     /// Passes pods to their workers, starts workers for those that need no admission, and queues the others,
     /// oldest first.
-    fn take(&self, pods: Vec<Pod>, arrivals: &mut Arrivals, done: &mpsc::UnboundedSender<String>) {
+    fn take(&self, pods: Vec<Pod>, arrivals: &mut AdmissionQueue, done: &mpsc::UnboundedSender<String>) {
         let context = &self.context;
         let mut unknown = Vec::new();
         // A pod without a spec stands in for an undecodable one, whose worker goes on with the last version
@@ -310,15 +310,17 @@ impl Pods {
     }
 
     /// Decides on the queued pods, up to the first one that has to wait for a Node lookup.
-    fn admit(&self, arrivals: &mut Arrivals, done: &mpsc::UnboundedSender<String>) {
+    fn admit(&self, arrivals: &mut AdmissionQueue, done: &mpsc::UnboundedSender<String>) {
         let context = &self.context;
         if *context.is_shutting_down.borrow() {
-            *arrivals = Arrivals::default();
+            *arrivals = AdmissionQueue::default();
             return;
         }
-        while let Some((pod, verdict)) = arrivals.pop(|pod, lookup| admit::admit(context, pod, lookup)) {
+        while let Some((pod, decision)) = arrivals.pop(|pod, lookup| admit::admit(context, pod, lookup)) {
             let view = View {
-                failure: verdict.err().map(|refusal| admit::reject(context, &pod, refusal)),
+                failure: decision
+                    .err()
+                    .map(|refusal| admit::reject(context, &pod, refusal)),
                 ..View::default()
             };
             self.start_worker(pod, view, done);

@@ -32,7 +32,11 @@ pub(crate) enum Msg {
     /// The result of a pull, with the container and image names.
     Image(String, Option<String>, Result<Source, PullFailure>),
     /// The result of a start, with the container name and attempt.
-    Started(String, u32, Result<container::Started, container::StartError>),
+    Started(
+        String,
+        u32,
+        Result<container::StartedInstance, container::StartError>,
+    ),
     /// The result of resizing a running container to this version of the pod.
     Resized(String, u32, Arc<Pod>, Result<(), ResizeError>),
     /// The result of resizing the pod's cgroup to this version of the pod.
@@ -43,8 +47,8 @@ pub(crate) enum Msg {
     Exited(ContainerState),
     /// The supervisor with this PID has exited unexpectedly.
     SupervisorGone(u32),
-    /// A probe has a new verdict.
-    Probed(String, u32, probe::Verdict),
+    /// A probe has a new result.
+    Probed(String, u32, probe::ProbeResult),
     /// A sample of the pod's memory under these limits, with those that it exceeds.
     MemorySampled(Arc<Limits>, Vec<Excess>),
     /// The pod exceeds a limit of ephemeral storage, or its node is under pressure.

@@ -89,7 +89,7 @@ impl View {
             let instance = self.containers.entry(container.name).or_default();
             if old.is_some_and(|(_, old)| old.image != container.image) {
                 instance.image = Image::Unknown;
-                instance.hold = None;
+                instance.waiting = None;
                 instance.backoff_s = 0;
             }
         }
@@ -181,7 +181,7 @@ pub enum Sandbox {
     /// Running, with its addresses. `None`: the pod uses the host's network.
     Ready(Option<PodAddress>),
     /// Creation failed, and is retried later.
-    Failed(Hold),
+    Failed(WaitingReason),
     /// Being torn down.
     Removing,
     /// Torn down; terminal.
@@ -199,12 +199,12 @@ pub enum Step {
     /// Done.
     Ready,
     /// Failed; tried again later.
-    Failed(Hold),
+    Failed(WaitingReason),
 }
 
 /// A reason to wait, as the container status shows it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Hold {
+#[derive(Clone, Debug, PartialEq)]
+pub struct WaitingReason {
     /// `ImagePullBackOff`, `CreateContainerConfigError`, …
     pub reason: String,
     /// The human-readable message.
@@ -213,7 +213,7 @@ pub struct Hold {
     pub until: Timestamp,
 }
 
-impl Hold {
+impl WaitingReason {
     /// Returns whether the container waits because pulling its image has failed.
     pub fn is_image_pull(&self) -> bool {
         matches!(self.reason.as_str(), ERR_IMAGE_PULL | IMAGE_PULL_BACK_OFF)
@@ -232,9 +232,9 @@ pub struct Instance {
     pub attempt: u32,
     /// Why the next instance can't be created yet.
     #[serde(skip)]
-    pub hold: Option<Hold>,
+    pub waiting: Option<WaitingReason>,
     /// How the instance before the current one ended.
-    pub last: Option<Ended>,
+    pub last: Option<Termination>,
     /// Seconds between the current instance's exit and the restart; 0: none.
     pub backoff_s: u32,
     /// Seconds the current instance waited for its start.
@@ -314,7 +314,7 @@ pub enum Image {
     /// Being looked up or pulled.
     Pulling {
         /// The previous failure, which the status still shows.
-        hold: Option<Hold>,
+        waiting: Option<WaitingReason>,
         /// Seconds of the previous backoff; 0: none.
         backoff_s: u32,
     },
@@ -323,7 +323,7 @@ pub enum Image {
     /// Currently unavailable.
     Failed {
         /// The waiting reason in the status.
-        hold: Hold,
+        waiting: WaitingReason,
         /// Seconds of the back-off.
         backoff_s: u32,
         /// Whether the reason has changed from `ErrImagePull`, which the status shows briefly, to
@@ -359,7 +359,7 @@ pub enum State {
         grace_s: i64,
     },
     /// The process has exited.
-    Exited(Ended),
+    Exited(Termination),
 }
 
 impl State {
@@ -380,7 +380,7 @@ impl State {
     }
 
     /// Returns how the instance ended, if it has.
-    pub fn ended(&self) -> Option<&Ended> {
+    pub fn ended(&self) -> Option<&Termination> {
         match self {
             Self::Exited(ended) => Some(ended),
             _ => None,
@@ -390,7 +390,7 @@ impl State {
 
 /// How an instance ended.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Ended {
+pub struct Termination {
     /// Exit code.
     pub code: i32,
     /// Signal, when killed by one.

@@ -34,7 +34,7 @@ impl Processes {
     pub fn read() -> Self {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let read = |entry: fs::DirEntry| read_process(entry.file_name().to_str()?.parse().ok()?);
-        Self::of(entries.filter_map(read))
+        Self::new(entries.filter_map(read))
     }
 
     /// Reads at least the descendants of `root`, at a cost that does not grow with the machine's other
@@ -53,10 +53,10 @@ impl Processes {
                 queue.extend(children(pid));
             }
         }
-        Self::of(found)
+        Self::new(found)
     }
 
-    fn of(processes: impl IntoIterator<Item = Process>) -> Self {
+    fn new(processes: impl IntoIterator<Item = Process>) -> Self {
         let mut all = Self::default();
         for process in processes {
             all.by_parent.entry(process.parent).or_default().push(process);
@@ -70,7 +70,7 @@ impl Processes {
     }
 
     /// Returns the processes of each container of a pod, given the containers' first processes. Blocks.
-    pub fn of_containers(&self, supervisor: u32, first: &[u32]) -> Vec<Vec<Process>> {
+    pub fn by_container(&self, supervisor: u32, first: &[u32]) -> Vec<Vec<Process>> {
         // A process that has exited, or that hides its namespace, is only left out of the statistics.
         self.split(supervisor, first, |pid| {
             fs::read_link(format!("/proc/{pid}/ns/mnt")).ok()
@@ -211,7 +211,7 @@ mod tests {
             (40, 2, 'a'),
             (50, 9, 'a'),
         ];
-        let processes = Processes::of(table.map(|(pid, parent, _)| Process {
+        let processes = Processes::new(table.map(|(pid, parent, _)| Process {
             pid,
             parent,
             ..Process::default()

@@ -194,7 +194,7 @@ impl DesiredStatus {
             .any(|container| container.readiness_probe.is_some())
     }
 
-    fn is_of_job(&self) -> bool {
+    fn belongs_to_job(&self) -> bool {
         let mut owners = self
             .status
             .iter()
@@ -246,16 +246,16 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
                 if receiver.borrow_and_update().is_starting() {
                     // The policies of other nodes refuse the pod until they learn its address.
                     let is_urgent = context.traffic.has_policies();
-                    let (starting, running) = if receiver.borrow().is_of_job() && !is_urgent {
+                    let (starting, running) = if receiver.borrow().belongs_to_job() && !is_urgent {
                         (&debounce::JOB_STARTING, &debounce::JOB_RUN)
                     } else {
                         (&debounce::STARTING, &debounce::SHORT_RUN)
                     };
                     // Most containers are running a moment later, so one patch suffices.
                     let started = async { drop(receiver.wait_for(|wanted| !wanted.is_starting()).await) };
-                    Box::pin(context.debouncer.hold(starting, is_urgent, started)).await;
+                    Box::pin(context.debouncer.wait(starting, is_urgent, started)).await;
                     let finished = async { drop(receiver.wait_for(|wanted| !wanted.may_finish()).await) };
-                    Box::pin(context.debouncer.hold(running, is_urgent, finished)).await;
+                    Box::pin(context.debouncer.wait(running, is_urgent, finished)).await;
                 }
                 if receiver.borrow().images().ne(&images) {
                     let before =

@@ -34,11 +34,11 @@ pub(crate) fn settings(context: &Context, pod: &Pod) -> Option<Redirect> {
 }
 
 fn has_listener(context: &Context, pod: &Pod) -> bool {
-    let of_pod = pod::security_context(pod);
+    let pod_security = pod::security_context(pod);
     pod::containers(pod).into_iter().any(|(_, container)| {
         let own = container.security_context.unwrap_or_default();
         let is_default_on = false;
-let filter = seccomp::filter(&context.config.dirs.data, is_default_on, &of_pod, &own);
+let filter = seccomp::filter(&context.config.dirs.data, is_default_on, &pod_security, &own);
         matches!(filter, Ok(Filter::Profile(profile)) if profile["listenerPath"].as_str().is_some_and(|path| !path.is_empty()))
     })
 }

@@ -26,7 +26,7 @@ pub(crate) struct Change {
 impl Change {
     /// Compares a running instance with its container's spec. An instance that does not run needs no change,
     /// because the next one starts with the current spec.
-    pub fn of(pod: &Pod, container: &Container, instance: &Instance) -> Self {
+    pub fn new(pod: &Pod, container: &Container, instance: &Instance) -> Self {
         let (State::Running { .. }, Some(given)) = (&instance.state, &instance.given) else {
             return Self::default();
         };
@@ -172,7 +172,7 @@ mod tests {
     fn amounts_that_are_written_differently_are_no_change() {
         let instance = running(json!({"limits": {"cpu": "0.5", "memory": "64Mi"}}));
         let change = |resources: Value| {
-            let change = Change::of(&Pod::default(), &container(resources, json!([])), &instance);
+            let change = Change::new(&Pod::default(), &container(resources, json!([])), &instance);
             (change.cpu, change.memory)
         };
         assert_eq!(
@@ -188,13 +188,13 @@ mod tests {
             state: State::Waiting,
             ..instance.clone()
         };
-        assert!(!Change::of(&Pod::default(), &container(json!({}), json!([])), &ended).any());
+        assert!(!Change::new(&Pod::default(), &container(json!({}), json!([])), &ended).any());
         // The instance was started by an agent that did not record the resources.
         let unknown = Instance {
             given: None,
             ..instance
         };
-        assert!(!Change::of(&Pod::default(), &container(json!({}), json!([])), &unknown).any());
+        assert!(!Change::new(&Pod::default(), &container(json!({}), json!([])), &unknown).any());
     }
 
     #[test]

@@ -19,7 +19,7 @@ use tracing::warn;
 use crate::{
     handle::Handle,
     message::Msg,
-    model::{self, Ended, MemoryCheck, State, View},
+    model::{self, MemoryCheck, State, Termination, View},
     supervisors,
 };
 
@@ -182,7 +182,7 @@ pub(crate) fn recover_from_status(view: &mut View, pod: &Pod) {
         let ended = if let Some(running) = &state.running {
             lost(running.started_at.as_ref().map(|time| time.0), id)
         } else if let Some(ended) = state.terminated.as_ref().or(last) {
-            Ended {
+            Termination {
                 code: ended.exit_code,
                 signal: ended.signal,
                 reason: ended.reason.clone().unwrap_or_default(),
@@ -211,8 +211,8 @@ pub(crate) fn timestamp(nanoseconds: i64) -> Timestamp {
 pub(crate) const LOST: &str = "ContainerStatusUnknown";
 
 /// Returns the terminated state of an instance whose exit was not observed.
-pub(crate) fn lost(started_at: Option<Timestamp>, container_id: String) -> Ended {
-    Ended {
+pub(crate) fn lost(started_at: Option<Timestamp>, container_id: String) -> Termination {
+    Termination {
         code: 137,
         signal: None,
         reason: LOST.into(),
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn what_runs_was_not_lost_and_what_was_followed_is_not_needed() {
+    fn a_running_instance_is_not_lost_and_an_earlier_attempt_is_superseded() {
         let mut view = View::default();
         let mut messages = Vec::new();
         take_over(&mut view, &state(1, None), &mut messages);
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_that_nobody_saw_is_told() {
+    fn an_exit_while_no_agent_ran_is_reported() {
         let mut view = View::default();
         let mut messages = Vec::new();
         let exit = Exit {

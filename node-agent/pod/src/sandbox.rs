@@ -99,7 +99,7 @@ pub(crate) async fn create(
         shared_pid: spec.share_process_namespace.unwrap_or(false),
         host_pid: spec.host_pid.unwrap_or(false),
         users: None,
-        sysctls: sysctls::of(pod),
+        sysctls: sysctls::for_sandbox(pod),
         cgroup: cgroups.any.then(|| cgroup::pod_path(run_dir, pod)),
         resources: cgroups
             .any
@@ -152,7 +152,7 @@ fn start_error(error: io::Error, pod: &Pod, rootless: bool) -> SandboxError {
         error.kind(),
         io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound
     );
-    let mut sysctls = skiff_pod_spec::sysctls::of(pod);
+    let mut sysctls = skiff_pod_spec::sysctls::from_pod(pod);
     if rootless && is_withheld && sysctls.any(|sysctl| cause.contains(&sysctl.name)) {
         return SandboxError::RootlessSysctl { cause };
     }

@@ -19,7 +19,7 @@ pub struct PodState {
     /// Shared by probe attempts and container starts, and exclusive during a pause.
     pub(crate) activity: Arc<tokio::sync::RwLock<()>>,
     /// Locked during a pause, and afterwards for as long as the pause took.
-    pub(crate) rest: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) cooldown: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl PodState {
@@ -120,7 +120,7 @@ mod tests {
             handle: RwLock::default(),
             probes: Default::default(),
             activity: Arc::default(),
-            rest: Arc::default(),
+            cooldown: Arc::default(),
             changed: watch::Sender::new(0),
         });
         let stopped = |attempt| Arc::clone(&shared).stopped("c".into(), attempt).now_or_never();

@@ -36,7 +36,7 @@ const ANCHOR: &str = "anchor";
 /// Creates the run directory of a pod, so that it lasts until the agent removes the pod.
 ///
 /// A supervisor that stops or fails removes its directory if that is empty. It could otherwise do so while
-/// another task is about to write the pod's state or the hold of a volume there.
+/// another task is about to write the pod's state or the record of a volume in use.
 pub(crate) fn create_pod_dir(pod_dir: &Path) -> io::Result<()> {
     fs::create_dir_all(pod_dir.join(ANCHOR))
 }

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use skiff_pod_spec::pod::{self, Kind};
 
-use crate::model::Ended;
+use crate::model::Termination;
 
 /// The values of the labels `container_type`, `exit_code` and `reason`.
 pub type TerminationLabels = (&'static str, i32, String);
@@ -16,7 +16,7 @@ pub(crate) struct Terminations(Mutex<BTreeMap<TerminationLabels, u64>>);
 
 impl Terminations {
     /// Counts the end of the pod's container `name`.
-    pub fn count(&self, pod: &Pod, name: &str, ended: &Ended) {
+    pub fn count(&self, pod: &Pod, name: &str, ended: &Termination) {
         let Some((kind, _)) = pod::container(pod, name) else {
             return;
         };

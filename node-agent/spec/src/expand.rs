@@ -10,7 +10,7 @@ pub fn link_bytes(name: &str, value: &str) -> usize {
 
 /// Replaces `$(NAME)`; `$$` is a dollar sign, an unknown name stays as it is.
 /// Source: Kubernetes, "Define Dependent Environment Variables".
-pub fn expand(text: &str, see: impl Fn(&str) -> Option<String>) -> String {
+pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     // No reference begins after the last parenthesis, and searching there for each `$(` would be quadratic.
@@ -27,7 +27,7 @@ pub fn expand(text: &str, see: impl Fn(&str) -> Option<String>) -> String {
         } else if after.len() > unclosed
             && let Some((name, tail)) = after.strip_prefix('(').and_then(|inner| inner.split_once(')'))
         {
-            match see(name) {
+            match lookup(name) {
                 Some(value) => out.push_str(&value),
                 None => out.push_str(&format!("$({name})")),
             }

@@ -154,18 +154,18 @@ pub fn sum(pod: &Pod, bound: Bound, name: &str) -> Option<i64> {
 /// Returns the pod-level limit or request, or else the peak sum of containers that run at once. `None`: not
 /// all have such a limit.
 fn workload(spec: &PodSpec, bound: Bound, name: &str) -> Option<i64> {
-    let of = |resources: Option<&ResourceRequirements>| match bound {
+    let read = |resources: Option<&ResourceRequirements>| match bound {
         Bound::Limit => amount(resources, bound, name),
         Bound::Request => request(resources, name),
     };
-    if let Some(whole) = of(spec.resources.as_ref()) {
+    if let Some(whole) = read(spec.resources.as_ref()) {
         return Some(whole);
     }
-    let of_container = |container: &Container| match of(container.resources.as_ref()) {
+    let read_container = |container: &Container| match read(container.resources.as_ref()) {
         None if bound == Bound::Request => Some(0),
         amount => amount,
     };
-    pod_resources::total(spec, of_container)
+    pod_resources::total(spec, read_container)
 }
 
 fn positive(quantity: &Quantity, name: &str) -> Option<i64> {

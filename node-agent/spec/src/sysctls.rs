@@ -2,6 +2,8 @@
 
 use k8s_openapi::api::core::v1::Pod;
 
+pub use self::from_pod as of;
+
 /// A sysctl that a pod sets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sysctl {
@@ -26,7 +28,7 @@ impl Sysctl {
 }
 
 /// Returns a pod's sysctls in the order of its spec.
-pub fn of(pod: &Pod) -> impl Iterator<Item = Sysctl> {
+pub fn from_pod(pod: &Pod) -> impl Iterator<Item = Sysctl> {
     let contexts = pod.spec.iter().filter_map(|spec| spec.security_context.as_ref());
     let all = contexts.flat_map(|security| security.sysctls.iter().flatten());
     all.map(|sysctl| Sysctl {
@@ -84,7 +86,7 @@ mod tests {
             let spec =
                 json!({"containers": [], "securityContext": {"sysctls": [{"name": name, "value": "1"}]}});
             let pod: Pod = from_value(json!({"spec": spec})).unwrap();
-            let sysctl = of(&pod).next().unwrap();
+            let sysctl = from_pod(&pod).next().unwrap();
             assert_eq!(sysctl.network_path().as_deref(), path, "{name}");
             assert_eq!(sysctl.is_of_interfaces(), is_of_interfaces, "{name}");
         }

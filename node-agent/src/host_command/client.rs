@@ -64,8 +64,8 @@ pub fn enter(run_dir: &Path, namespace: &str) -> Result<()> {
 }
 
 fn use_cluster_dns(run_dir: &Path, grant: &Grant, namespace: &str) -> Result<()> {
-    let of_node = grant.resolv_conf.read()?.unwrap_or_default();
-    let mut files = vec![("resolv.conf", resolv_conf(&of_node, grant, namespace))];
+    let node_text = grant.resolv_conf.read()?.unwrap_or_default();
+    let mut files = vec![("resolv.conf", resolv_conf(&node_text, grant, namespace))];
     // If this user cannot read the file, neither can the command, and libc then uses DNS.
     if let Ok(bytes) = fs::read(NSSWITCH_CONF) {
         files.push(("nsswitch.conf", nsswitch_conf(&String::from_utf8_lossy(&bytes))));
@@ -79,14 +79,14 @@ fn use_cluster_dns(run_dir: &Path, grant: &Grant, namespace: &str) -> Result<()>
     Ok(())
 }
 
-fn resolv_conf(of_host: &str, Grant { dns, domain, .. }: &Grant, namespace: &str) -> String {
-    skiff_pod::default_resolv_conf(of_host, namespace, domain, *dns)
+fn resolv_conf(host_text: &str, Grant { dns, domain, .. }: &Grant, namespace: &str) -> String {
+    skiff_pod::default_resolv_conf(host_text, namespace, domain, *dns)
 }
 
 /// Replaces the sources of host names: systemd-resolved's ignores `resolv.conf`, and mDNS takes all names
 /// that end in `.local`.
-fn nsswitch_conf(of_host: &str) -> String {
-    let others = of_host
+fn nsswitch_conf(host_text: &str) -> String {
+    let others = host_text
         .lines()
         .filter(|line| !line.trim_start().starts_with("hosts"));
     others

@@ -15,7 +15,7 @@ use rustix::mount::{MountFlags, mount, mount_bind_recursive, mount_move, mount_r
 
 const ETC: &str = "/etc";
 /// The entry of the new directory at which the host's is mounted.
-const OF_HOST: &str = ".host";
+const HOST_ETC: &str = ".host";
 const FLAGS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
 /// Covers `/etc` with a directory that has these files, each a name and a text. The caller must have a mount
@@ -36,7 +36,7 @@ pub(super) fn mount_tmpfs(dir: &Path) -> Result<()> {
 }
 
 fn fill(stage: &Path, files: &[(&str, String)]) -> Result<()> {
-    bind_directory(Path::new(ETC), &stage.join(OF_HOST)).context("mount the host's /etc")?;
+    bind_directory(Path::new(ETC), &stage.join(HOST_ETC)).context("mount the host's /etc")?;
     for (name, text) in files {
         let path = stage.join(name);
         fs::write(&path, text)
@@ -46,7 +46,7 @@ fn fill(stage: &Path, files: &[(&str, String)]) -> Result<()> {
     for entry in fs::read_dir(ETC).context("list /etc")? {
         let entry = entry.context("list /etc")?;
         let name = entry.file_name();
-        if name == OF_HOST || files.iter().any(|(replaced, _)| name == *replaced) {
+        if name == HOST_ETC || files.iter().any(|(replaced, _)| name == *replaced) {
             continue;
         }
         match pass_on(&entry, &stage.join(&name)) {
@@ -67,7 +67,7 @@ fn pass_on(entry: &fs::DirEntry, to: &Path) -> io::Result<()> {
     } else if kind.is_symlink() {
         symlink(fs::read_link(entry.path())?, to)
     } else {
-        symlink(Path::new(ETC).join(OF_HOST).join(entry.file_name()), to)
+        symlink(Path::new(ETC).join(HOST_ETC).join(entry.file_name()), to)
     }
 }
 

@@ -35,20 +35,20 @@ pub(super) struct Server {
 type Servers = watch::Receiver<Vec<Server>>;
 
 /// A listener of the machine that leads to one server, until it is dropped.
-pub(super) struct Published {
+pub(super) struct ApiListener {
     _task: Task,
     _server: watch::Sender<Vec<Server>>,
 }
 
 /// Serves the API at the published address of a kind cluster's control plane.
-pub(super) async fn publish(lan: &Lan, at: Ipv4Addr, server: Server) -> Result<Published> {
+pub(super) async fn publish(lan: &Lan, at: Ipv4Addr, server: Server) -> Result<ApiListener> {
     let address = SocketAddr::from((at, super::PUBLISHED_API_PORT));
     let listener = sockets::tcp_listener(&lan.machine(), address).await;
     let listener = listener.with_context(|| {
         format!("the kubeconfig of --internal works only within this cluster: listen on {address}")
     })?;
     let (sender, servers) = watch::channel(vec![server]);
-    Ok(Published {
+    Ok(ApiListener {
         _task: Task::serve(serve(listener, lan.router(), servers)),
         _server: sender,
     })

@@ -33,9 +33,9 @@ impl Forwarder for Routes {
         let address = aliases::named(destination);
         let number = (protocol, to.port());
         let target = if let Some(container) = self.directory.borrow().containers.get(&address) {
-            of_container(container, number).map(Target::Machine)
+            container_target(container, number).map(Target::Machine)
         } else if self.is_balancer(address) {
-            self.of_balancer(address, number, from).map(Target::Inside)
+            self.balancer_target(address, number, from).map(Target::Inside)
         } else if self.directory.borrow().released.contains(&address) {
             // On the machine, a port that another container publishes on all addresses would answer.
             None
@@ -57,7 +57,7 @@ impl Routes {
     }
 
     /// Chooses a node port. The machine's listener is passed by, because it may lack the port.
-    fn of_balancer(
+    fn balancer_target(
         &self,
         address: Ipv4Addr,
         number: (Protocol, u16),
@@ -76,7 +76,7 @@ impl Routes {
     }
 }
 
-fn of_container(container: &Container, (protocol, port): (Protocol, u16)) -> Option<SocketAddr> {
+fn container_target(container: &Container, (protocol, port): (Protocol, u16)) -> Option<SocketAddr> {
     match container.ports.get(&port) {
         Some(published) if protocol == Protocol::Tcp => Some(*published),
         _ => Some((container.address?, port).into()),

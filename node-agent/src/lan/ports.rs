@@ -23,7 +23,7 @@ use super::{
     balancers::Nodes,
     demand::{self, Demand},
     forwarder::Routes,
-    publications::{Owner, Publication, balancers, of_network, publications},
+    publications::{Owner, Publication, balancers, for_kind_network, publications},
 };
 
 /// The delay before ports that are taken are tried again.
@@ -96,7 +96,7 @@ impl Publisher {
                     serving: &nodes,
                 };
                 let balancers = balancers(&current, &nodes);
-                wanted.extend(of_network(&self.config, &current, &nodes, &balancers));
+                wanted.extend(for_kind_network(&self.config, &current, &nodes, &balancers));
                 let faults = balancers.iter().flat_map(|(service, balancer)| {
                     let problem = |fault: &String| Problem::of(*service, "FailedToListen", fault.clone());
                     balancer.faults.iter().map(problem)
@@ -138,8 +138,8 @@ impl Publisher {
         problems: &Problems,
     ) -> bool {
         let mut errors = Vec::new();
-        let mut of_services = Vec::new();
-        let mut of_ingresses = Vec::new();
+        let mut service_problems = Vec::new();
+        let mut ingress_problems = Vec::new();
         let mut is_complete = true;
         for Publication { service, owner, .. } in wanted {
             let Err(error) = ports.listen(proxy, service).await else {
@@ -152,23 +152,23 @@ impl Publisher {
             match owner {
                 Owner::Service(kind, service) => {
                     errors.push(format!("{kind}: {failure}"));
-                    of_services.push(Problem::of(service, "FailedToListen", message));
+                    service_problems.push(Problem::of(service, "FailedToListen", message));
                 }
                 Owner::Balancer(service) => {
                     let message = format!("{message}; the cluster's pods still reach that port");
-                    of_services.push(Problem::of(service, "FailedToListen", message));
+                    service_problems.push(Problem::of(service, "FailedToListen", message));
                 }
                 Owner::Layout => errors.push(format!("mapped port: {failure}")),
                 Owner::Ingresses => {
                     errors.push(format!("Ingress: {failure}"));
                     let problem =
                         |ingress: &Arc<Ingress>| Problem::of(&**ingress, "FailedToListen", message.clone());
-                    of_ingresses.extend(demand.ingresses.iter().map(problem));
+                    ingress_problems.extend(demand.ingresses.iter().map(problem));
                 }
             }
         }
-        problems.set::<Service>("ports", FINDER, of_services);
-        problems.set::<Ingress>("ports", FINDER, of_ingresses);
+        problems.set::<Service>("ports", FINDER, service_problems);
+        problems.set::<Ingress>("ports", FINDER, ingress_problems);
         self.errors.send_replace(errors);
         is_complete
     }

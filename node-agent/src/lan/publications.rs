@@ -71,7 +71,7 @@ pub(super) enum Owner<'a> {
 }
 
 /// Returns the ports of the Ingress and of the Gateways at `addresses`.
-fn of_ingress<'a>(
+fn for_ingress<'a>(
     config: &SwitchConfig,
     demand: &Demand,
     name: &str,
@@ -94,7 +94,7 @@ fn of_ingress<'a>(
 }
 
 /// Returns a Service's node ports at `addresses`, apart from those that mapped ports displace.
-fn of_node_ports<'a>(
+fn for_node_ports<'a>(
     config: &SwitchConfig,
     object: &'a Service,
     suffix: &str,
@@ -118,13 +118,13 @@ fn name(object: &Service, suffix: &str) -> String {
     format!("{namespace}/{}:{suffix}", object.name_any())
 }
 
-/// Returns the proxy's services, apart from those [of the network `kind`](of_network).
+/// Returns the proxy's services, apart from those [of the network `kind`](for_kind_network).
 pub(super) fn publications<'a>(
     config: &SwitchConfig,
     demand: &'a Demand,
     nodes: &[Ipv4Addr],
 ) -> Vec<Publication<'a>> {
-    let mut all = vec![of_ingress(
+    let mut all = vec![for_ingress(
         config,
         demand,
         "Ingress",
@@ -139,7 +139,7 @@ pub(super) fn publications<'a>(
         });
     }
     for object in &demand.exposed {
-        all.push(of_node_ports(
+        all.push(for_node_ports(
             config,
             object,
             "node-ports",
@@ -176,7 +176,7 @@ pub(super) fn balancers<'a>(demand: &'a Demand, nodes: &Nodes<'_>) -> Vec<(&'a S
 }
 
 /// Returns the listeners at the nodes' published addresses, and those of a kind cluster's load balancers.
-pub(super) fn of_network<'a>(
+pub(super) fn for_kind_network<'a>(
     config: &SwitchConfig,
     demand: &'a Demand,
     nodes: &Nodes<'_>,
@@ -184,7 +184,7 @@ pub(super) fn of_network<'a>(
 ) -> Vec<Publication<'a>> {
     let mut all = Vec::new();
     for node in nodes.serving {
-        all.extend(of_node(config, demand, nodes.aliases, *node));
+        all.extend(for_node(config, demand, nodes.aliases, *node));
     }
     for (object, balancer) in balancers.iter().filter(|(_, one)| !one.addresses.is_empty()) {
         let mut add = |suffix: &str, address: IpAddr, role| {
@@ -213,7 +213,7 @@ pub(super) fn of_network<'a>(
 }
 
 /// Returns the listeners at the published address of one node, unless those on all addresses cover it.
-fn of_node<'a>(
+fn for_node<'a>(
     config: &SwitchConfig,
     demand: &'a Demand,
     aliases: Aliases,
@@ -224,7 +224,7 @@ fn of_node<'a>(
         |addresses: &[IpAddr]| addresses.is_empty() || addresses.iter().any(IpAddr::is_unspecified);
     let mut all = Vec::new();
     if !is_everywhere(config.ingress.address.as_slice()) {
-        all.push(of_ingress(
+        all.push(for_ingress(
             config,
             demand,
             &format!("Ingress-at-{published}"),
@@ -234,9 +234,9 @@ fn of_node<'a>(
     }
     if !is_everywhere(&config.node_port_addresses) {
         let suffix = format!("node-ports-at-{published}");
-        let of_service =
-            |object: &'a Arc<Service>| of_node_ports(config, object, &suffix, &[published], &[node]);
-        all.extend(demand.exposed.iter().map(of_service));
+        let for_service =
+            |object: &'a Arc<Service>| for_node_ports(config, object, &suffix, &[published], &[node]);
+        all.extend(demand.exposed.iter().map(for_service));
     }
     all
 }

@@ -53,8 +53,8 @@ impl Resolvers {
 
     /// Returns the addresses that the machine's file and that of the nodes list now. An address in both
     /// follows the machine's.
-    pub fn wanted(of_nodes: &ResolvConf) -> Addresses {
-        let own = Some(of_nodes).filter(|file| **file != ResolvConf::Host);
+    pub fn wanted(node_file: &ResolvConf) -> Addresses {
+        let own = Some(node_file).filter(|file| **file != ResolvConf::Host);
         let mut wanted = Addresses::new();
         for file in own.into_iter().chain([&ResolvConf::Host]) {
             let servers = file.name_servers().into_iter();

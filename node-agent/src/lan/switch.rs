@@ -218,7 +218,7 @@ struct Link {
     /// The nodes whose published addresses this node translates.
     aliased: Vec<AliasedNode>,
     /// The API's listener at the published address of a control plane.
-    api: Option<Result<api::Published>>,
+    api: Option<Result<api::ApiListener>>,
 }
 
 struct Switch {

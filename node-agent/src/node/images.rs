@@ -114,8 +114,8 @@ impl ImageCollector {
             return None;
         }
         let pods = self.pods.list();
-        let of_pods = pods.iter().flat_map(|pod| names(pod));
-        Some(of_pods.chain(self.traffic.sleeping_images()).collect())
+        let pod_images = pods.iter().flat_map(|pod| names(pod));
+        Some(pod_images.chain(self.traffic.sleeping_images()).collect())
     }
 
     /// Empties the user's image cache, to relieve disk pressure.
@@ -180,18 +180,18 @@ pub fn names(pod: &Pod) -> Vec<String> {
 fn free_space(
     store: &ImageStore,
     dir: &Path,
-    of_pods: &[String],
-    of_sleeping: &[String],
+    pod_images: &[String],
+    sleeping_images: &[String],
     survey: &Survey,
     goal: fn(u64, u64) -> u64,
 ) -> Result<(), (&'static str, String)> {
     let failed = |message| ("ImageGCFailed", message);
     // Holding the images protects them from removal, so nothing is removed if they cannot be held.
     let hold = |names| store.hold_all(names).map_err(|error| failed(chain(&error)));
-    let used = hold(of_pods)?;
+    let used = hold(pod_images)?;
     // The images of sleeping Services are held but not noted as used, which would make them too young to
     // remove under disk pressure.
-    let _sleeping = hold(of_sleeping)?;
+    let _sleeping = hold(sleeping_images)?;
     // A failure is only logged, because this write fails on a full disk, where collection matters most.
     if let Err(error) = store.note_used(&used) {
         warn!(error = chain(&error), "failed to record which images are in use");

@@ -61,14 +61,17 @@ mod tests {
 
     #[test]
     fn egress_is_true_only_where_nothing_may_block_it() {
-        let of = |mode, obstacle| egress(&EgressStatus { mode, obstacle }, None);
-        assert_eq!(of(EgressMode::Masquerade, None).is, Some(true));
-        assert_eq!(of(EgressMode::Masquerade, Some(EgressObstacle::Legacy)).is, None);
+        let report = |mode, obstacle| egress(&EgressStatus { mode, obstacle }, None);
+        assert_eq!(report(EgressMode::Masquerade, None).is, Some(true));
         assert_eq!(
-            of(EgressMode::Masquerade, Some(EgressObstacle::ForwardingOff)).is,
+            report(EgressMode::Masquerade, Some(EgressObstacle::Legacy)).is,
+            None
+        );
+        assert_eq!(
+            report(EgressMode::Masquerade, Some(EgressObstacle::ForwardingOff)).is,
             Some(false)
         );
-        let moved = of(EgressMode::Sockets, Some(EgressObstacle::Legacy));
+        let moved = report(EgressMode::Sockets, Some(EgressObstacle::Legacy));
         assert!(moved.is == Some(true) && moved.message.contains("iptables-legacy"));
     }
 

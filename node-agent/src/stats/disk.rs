@@ -91,7 +91,7 @@ impl EphemeralStorage {
                 *due = Some(Instant::now() + WALK_PERIOD.max(began.elapsed() * WALK_BACKOFF));
             };
             started.push(tokio::spawn(async move {
-                let _turn = walks.acquire(&name).await;
+                let _permit = walks.acquire(&name).await;
                 tokio::task::spawn_blocking(walk_all).await
             }));
         }

@@ -178,7 +178,7 @@ impl PodCpuCounter {
         for (container, members) in found
             .containers
             .iter()
-            .zip(processes.of_containers(supervisor, &first))
+            .zip(processes.by_container(supervisor, &first))
         {
             // It started or exited during this pass.
             if members.is_empty() {

@@ -12,7 +12,7 @@ use std::{
 };
 
 use crate::{
-    allocations::{Allocations, HeldDevices, Holding, Nodes},
+    allocations::{Allocation, Allocations, HeldDevices, Nodes},
     cdi::{Catalog, PhysicalDevice},
     plugin::Connection,
 };
@@ -91,17 +91,17 @@ impl PluginState {
 }
 
 impl Request<'_> {
-    pub fn owns(&self, uid: &str, holding: &Holding) -> bool {
-        uid == self.uid && holding.container == self.container && holding.resource == self.resource
+    pub fn owns(&self, uid: &str, allocation: &Allocation) -> bool {
+        uid == self.uid && allocation.container == self.container && allocation.resource == self.resource
     }
 
-    /// Returns whether this request must not get the holding's devices.
-    fn competes(&self, uid: &str, holding: &Holding) -> bool {
-        uid != self.uid || !(self.owns(uid, holding) || self.sequential.contains(&holding.container))
+    /// Returns whether this request must not get the allocation's devices.
+    fn competes(&self, uid: &str, allocation: &Allocation) -> bool {
+        uid != self.uid || !(self.owns(uid, allocation) || self.sequential.contains(&allocation.container))
     }
 
-    pub fn holding(&self, devices: HeldDevices) -> Holding {
-        Holding {
+    pub fn allocation(&self, devices: HeldDevices) -> Allocation {
+        Allocation {
             container: self.container.to_owned(),
             resource: self.resource.to_owned(),
             devices,
@@ -110,9 +110,9 @@ impl Request<'_> {
     }
 }
 
-/// Returns the shares of `device` in a holding that came from the CDI files.
-fn shares_held(holding: &Holding, device: &PhysicalDevice) -> Vec<u16> {
-    match &holding.devices {
+/// Returns the shares of `device` in an allocation that came from the CDI files.
+fn shares_held(allocation: &Allocation, device: &PhysicalDevice) -> Vec<u16> {
+    match &allocation.devices {
         HeldDevices::Cdi(all) => all
             .iter()
             .filter(|(nodes, _)| device.is_among(nodes))
@@ -213,8 +213,8 @@ impl State {
             if reported.resources.get(kind) == Some(&Count::default())
                 && self
                     .allocations
-                    .holdings()
-                    .all(|(_, holding)| holding.resource != *kind)
+                    .iter()
+                    .all(|(_, allocation)| allocation.resource != *kind)
             {
                 self.allocations.resources.remove(kind);
             }
@@ -223,9 +223,9 @@ impl State {
 
     /// Has plugins prepare a pod's devices again, and drops the nodes that a reboot may have renumbered.
     pub fn reset_pod(&mut self, uid: &str) {
-        for holding in self.allocations.pods.get_mut(uid).into_iter().flatten() {
-            holding.response = None;
-            match &mut holding.devices {
+        for allocation in self.allocations.pods.get_mut(uid).into_iter().flatten() {
+            allocation.response = None;
+            match &mut allocation.devices {
                 HeldDevices::Cdi(all) => {
                     all.retain(|(nodes, _)| self.catalog.physical.iter().any(|device| device.nodes == *nodes))
                 }
@@ -247,33 +247,33 @@ impl State {
         self.shares.get(&device.kind).copied().unwrap_or(1).into()
     }
 
-    fn competitors<'a>(&'a self, request: &'a Request<'_>) -> impl Iterator<Item = &'a Holding> {
+    fn competitors<'a>(&'a self, request: &'a Request<'_>) -> impl Iterator<Item = &'a Allocation> {
         self.allocations
-            .holdings()
-            .filter(|(uid, holding)| request.competes(uid, holding))
-            .map(|(_, holding)| holding)
+            .iter()
+            .filter(|(uid, allocation)| request.competes(uid, allocation))
+            .map(|(_, allocation)| allocation)
     }
 
-    /// Divides the `usable` devices into reused and free ones. `held` returns the devices of a holding.
+    /// Divides the `usable` devices into reused and free ones. `held` returns the devices of an allocation.
     /// Returns `None` if too few are left.
     fn choose<T: Ord>(
         &self,
         request: &Request<'_>,
         mut usable: Vec<T>,
-        held: impl Fn(&Holding) -> Vec<T>,
+        held: impl Fn(&Allocation) -> Vec<T>,
     ) -> Option<Choice<T>> {
-        let [mut own, mut of_pod, mut taken] = [const { BTreeSet::new() }; 3];
-        for (uid, holding) in self.allocations.holdings() {
-            match (request.owns(uid, holding), request.competes(uid, holding)) {
-                (true, _) => own.extend(held(holding)),
-                (_, true) => taken.extend(held(holding)),
-                _ => of_pod.extend(held(holding)),
+        let [mut own, mut same_pod, mut taken] = [const { BTreeSet::new() }; 3];
+        for (uid, allocation) in self.allocations.iter() {
+            match (request.owns(uid, allocation), request.competes(uid, allocation)) {
+                (true, _) => own.extend(held(allocation)),
+                (_, true) => taken.extend(held(allocation)),
+                _ => same_pod.extend(held(allocation)),
             }
         }
         usable.retain(|device| !taken.contains(device));
         let (mut reused, free): (Vec<_>, Vec<_>) = usable
             .into_iter()
-            .partition(|device| own.contains(device) || of_pod.contains(device));
+            .partition(|device| own.contains(device) || same_pod.contains(device));
         reused.sort_by_key(|device| !own.contains(device));
         reused.truncate(request.count);
         (reused.len() + free.len() >= request.count).then_some(Choice { reused, free })
@@ -297,8 +297,8 @@ impl State {
             // More shares may be in use than are offered, after `--device-share` was lowered.
             let used: BTreeSet<_> = self
                 .allocations
-                .holdings()
-                .flat_map(|(_, holding)| shares_held(holding, device))
+                .iter()
+                .flat_map(|(_, allocation)| shares_held(allocation, device))
                 .collect();
             let unused = (0..=u16::MAX).filter(|share| !used.contains(share));
             let shares = used
@@ -309,12 +309,12 @@ impl State {
             usable.extend(shares.enumerate().map(|(load, share)| (load, (at, share))));
         }
         usable.sort_unstable();
-        let held = |holding: &Holding| {
+        let held = |allocation: &Allocation| {
             devices
                 .iter()
                 .enumerate()
                 .flat_map(|(at, device)| {
-                    shares_held(holding, device)
+                    shares_held(allocation, device)
                         .into_iter()
                         .map(move |share| (at, share))
                 })
@@ -330,7 +330,7 @@ impl State {
             .map(|(at, share)| (devices[at].qualified_name(), (devices[at].nodes.clone(), share)))
             .unzip();
         self.allocations
-            .record(request.uid, request.holding(HeldDevices::Cdi(shares)));
+            .record(request.uid, request.allocation(HeldDevices::Cdi(shares)));
         Some(names)
     }
 
@@ -364,8 +364,8 @@ impl State {
         self.choose(
             request,
             usable.map(|(id, _)| id.clone()).collect(),
-            |holding| match &holding.devices {
-                HeldDevices::Plugin { ids, .. } if holding.resource == request.resource => ids.clone(),
+            |allocation| match &allocation.devices {
+                HeldDevices::Plugin { ids, .. } if allocation.resource == request.resource => ids.clone(),
                 _ => Vec::new(),
             },
         )

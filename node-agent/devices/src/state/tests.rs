@@ -115,7 +115,7 @@ fn the_files_do_not_offer_a_device_that_a_plugin_lists_or_gave_away() {
         ids: vec!["GPU-a::0".into()],
         nodes: ["/absent/a".into()].into(),
     };
-    state.allocations.record("a", request("a").holding(held));
+    state.allocations.record("a", request("a").allocation(held));
     state
         .plugins
         .values_mut()

@@ -92,8 +92,9 @@ impl HostPaths {
             .map_err(|errno| Error::io("mount", &root)(errno.into()))?;
         self.mount_system(program)?;
         self.create_kubelet_dirs("/".as_ref())?;
-        let of_kubelet = KUBELET_PATHS.map(|(named, own)| (self.data.join(own), named.into(), Binding::Peer));
-        let mut binds: Vec<(PathBuf, PathBuf, Binding)> = of_kubelet.into();
+        let kubelet_binds =
+            KUBELET_PATHS.map(|(named, own)| (self.data.join(own), named.into(), Binding::Peer));
+        let mut binds: Vec<(PathBuf, PathBuf, Binding)> = kubelet_binds.into();
         for Mount {
             source,
             at,

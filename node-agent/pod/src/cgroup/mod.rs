@@ -285,11 +285,11 @@ pub(crate) fn oom_score_adj(pod: &Pod, container: &Container, node_memory: i64) 
 /// of the pod-level request that no container claims. A sidecar counts as no smaller than the smallest main
 /// container, so that it is not killed first.
 fn credited_memory(pod: &Pod, container: &Container) -> i64 {
-    let of = |container: &Container| request(container.resources.as_ref(), "memory").unwrap_or(0);
-    let mut own = of(container);
+    let memory = |container: &Container| request(container.resources.as_ref(), "memory").unwrap_or(0);
+    let mut own = memory(container);
     let Some(spec) = &pod.spec else { return own };
     if pod::container(pod, &container.name).is_some_and(|(kind, _)| kind == Kind::Sidecar) {
-        own = own.max(spec.containers.iter().map(of).min().unwrap_or(0));
+        own = own.max(spec.containers.iter().map(memory).min().unwrap_or(0));
     }
     let Some(whole) = request(spec.resources.as_ref(), "memory") else {
         return own;

@@ -51,7 +51,7 @@ pub(crate) enum Request<'a> {
 impl<'a> Request<'a> {
     /// Reads the container's field, then its annotation, then the pod's field, as the kubelet does. As in
     /// containerd, a privileged container gets only a `Localhost` profile.
-    pub fn of(pod: &'a Pod, container: &'a Container) -> Self {
+    pub fn for_container(pod: &'a Pod, container: &'a Container) -> Self {
         let security = container.security_context.as_ref();
         let own = security.and_then(|security| security.app_armor_profile.as_ref());
         let annotation = pod.annotations().get(&format!("{ANNOTATION}{}", container.name));
@@ -100,7 +100,11 @@ pub(super) fn profile<'a>(
     container: &'a Container,
 ) -> Result<Option<&'a str>, Error> {
     let has_default = || has_default(context.config.rootless);
-    select(Request::of(pod, container), apparmor::is_enabled(), has_default)
+    select(
+        Request::for_container(pod, container),
+        apparmor::is_enabled(),
+        has_default,
+    )
 }
 
 fn select(
@@ -169,7 +173,7 @@ mod tests {
             "spec": {"securityContext": inherited, "containers": [{"name": "a", "securityContext": own}]}});
         let pod: Pod = serde_json::from_value(pod).unwrap();
         let container = &pod.spec.as_ref().unwrap().containers[0];
-        assert_eq!(Request::of(&pod, container), expected);
+        assert_eq!(Request::for_container(&pod, container), expected);
     }
 
     #[test]

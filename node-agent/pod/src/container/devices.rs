@@ -109,7 +109,7 @@ const FUSE: &str = "/dev/fuse";
 
 /// OCI `linux.devices` for a container on a rootless node: the [`wanted`] devices of the host, if every user
 /// may open them. Blocks.
-pub(super) fn of_rootless(security: &SecurityContext, binds: &[Bind]) -> Vec<Value> {
+pub(super) fn for_rootless(security: &SecurityContext, binds: &[Bind]) -> Vec<Value> {
     // A device that cannot be inspected is not passed on.
     let open_to_all = |path: &str| {
         let meta = fs::metadata(path)
@@ -145,7 +145,7 @@ pub(super) const RUNTIME_DEVICES: &[&str] = &[
 ];
 
 /// OCI `linux.devices` for the nodes below `/dev` of the host.
-pub(super) fn of_host() -> Vec<Value> {
+pub(super) fn all_on_host() -> Vec<Value> {
     let mut found = Vec::new();
     collect(Path::new("/dev"), &mut found);
     found

@@ -36,7 +36,7 @@ pub(super) struct HostGroups {
 
 impl HostGroups {
     /// Inspects the hostPath volumes among the `binds` of a container on a rootless node. Blocks.
-    pub(super) fn of(pod: &Pod, container: &Container, user: &User, binds: &[Bind]) -> Self {
+    pub(super) fn inspect(pod: &Pod, container: &Container, user: &User, binds: &[Bind]) -> Self {
         let mut volumes = Vec::from_iter(host_paths(pod, container, binds));
         if volumes.is_empty() {
             return Self::default();
@@ -138,13 +138,13 @@ fn volume_needs_groups(bind: &Bind, user: &User, unmapped: u32) -> bool {
 
 /// Compares the `wanted` bits of a file's mode with what the container's user and the node's user have.
 fn file_needs_groups(path: &Path, file: &Metadata, wanted: u32, user: &User, unmapped: u32) -> bool {
-    let of_group = file.mode() >> 3 & wanted;
-    let of_others = file.mode() & wanted;
+    let group_bits = file.mode() >> 3 & wanted;
+    let other_bits = file.mode() & wanted;
     let is_owner = file.uid() == user.uid && file.uid() != unmapped;
     if is_owner || file.gid() != unmapped {
         return false;
     }
-    let extra = of_group & !of_others;
+    let extra = group_bits & !other_bits;
     let tested = if extra & READ != 0 {
         Access::READ_OK
     } else {

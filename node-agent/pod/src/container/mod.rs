@@ -69,13 +69,16 @@ pub(crate) struct StartRequest {
 
 /// An instance that has started.
 #[derive(Debug)]
-pub(crate) struct Started {
+pub(crate) struct StartedInstance {
     pub state: ContainerState,
     pub user: Option<ContainerUser>,
 }
 
 /// Creates and starts an instance.
-pub(crate) async fn start(context: &Arc<Context>, request: StartRequest) -> Result<Started, StartError> {
+pub(crate) async fn start(
+    context: &Arc<Context>,
+    request: StartRequest,
+) -> Result<StartedInstance, StartError> {
     let mut mounts = request.container.volume_mounts.iter().flatten();
     let has_peers = mounts.any(|mount| Propagation::of(mount) == Propagation::Bidirectional);
     let mounted = Arc::clone(&request.mounted);
@@ -89,7 +92,7 @@ pub(crate) async fn start(context: &Arc<Context>, request: StartRequest) -> Resu
     started
 }
 
-async fn run(context: &Arc<Context>, request: StartRequest) -> Result<Started, StartError> {
+async fn run(context: &Arc<Context>, request: StartRequest) -> Result<StartedInstance, StartError> {
     let handle = Arc::clone(&request.handle);
     let bundle = context.config.dirs.pod(&request.pod).run;
     let (container, hook_config) = prepare(context, request).await.map_err(StartError::Create)?;
@@ -115,7 +118,7 @@ async fn run(context: &Arc<Context>, request: StartRequest) -> Result<Started, S
             }
         })
         .await
-        .map(|state| Started { state, user })
+        .map(|state| StartedInstance { state, user })
         .map_err(failed)
 }
 
@@ -261,7 +264,7 @@ fn build(
     warn_of_host_files(context, request, &user, given);
     let mut binds = binds?;
     let host_groups = if context.config.rootless {
-        HostGroups::of(pod, container, &user, &binds)
+        HostGroups::inspect(pod, container, &user, &binds)
     } else {
         HostGroups::default()
     };
@@ -292,9 +295,9 @@ fn build(
     )?;
     // In a user namespace each device would need a bind mount, and its users may open few of them.
     let host_devices = if context.config.rootless {
-        devices::of_rootless(&security, &binds)
+        devices::for_rootless(&security, &binds)
     } else if security.privileged == Some(true) && !pod::own_users(pod) {
-        devices::of_host()
+        devices::all_on_host()
     } else {
         Vec::new()
     };

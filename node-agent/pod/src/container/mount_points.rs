@@ -36,7 +36,10 @@ pub(super) struct Layer {
 impl Layer {
     /// Returns the layer that has only mount points of this container. `resolve` follows the symlinks of its
     /// image.
-    pub fn of(container: &Container, resolve: impl Fn(&Path) -> io::Result<PathBuf>) -> Option<Self> {
+    pub fn for_container(
+        container: &Container,
+        resolve: impl Fn(&Path) -> io::Result<PathBuf>,
+    ) -> Option<Self> {
         let mut token = None;
         for mount in container.volume_mounts.iter().flatten() {
             let target = path::absolute(&mount.mount_path);
@@ -95,7 +98,7 @@ mod tests {
 
     fn layer(volume: &str, target: &str, resolved: &str) -> Option<Layer> {
         let container = json!({"name": "c", "volumeMounts": [{"name": volume, "mountPath": target}]});
-        Layer::of(&serde_json::from_value(container).unwrap(), |_| {
+        Layer::for_container(&serde_json::from_value(container).unwrap(), |_| {
             Ok(resolved.into())
         })
     }

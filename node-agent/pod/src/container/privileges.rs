@@ -50,20 +50,20 @@ mod tests {
 
     #[test]
     fn only_privileges_over_the_host_are_warned_about() {
-        let of = |security: Value, host_network| {
+        let warn = |security: Value, host_network| {
             let container = from_value(json!({"name": "c", "securityContext": security})).unwrap();
             warning(&container, host_network)
         };
         let adding = |name: &str| json!({"capabilities": {"add": [name]}});
-        assert_eq!(of(json!({"privileged": false}), true), None);
-        assert_eq!(of(adding("NET_ADMIN"), false), None);
+        assert_eq!(warn(json!({"privileged": false}), true), None);
+        assert_eq!(warn(adding("NET_ADMIN"), false), None);
         for (message, cause) in [
             (
-                of(json!({"privileged": true}), false),
+                warn(json!({"privileged": true}), false),
                 "privileged only within its pod",
             ),
-            (of(adding("NET_ADMIN"), true), "the host's network"),
-            (of(adding("cap_ipc_lock"), false), "locking more memory"),
+            (warn(adding("NET_ADMIN"), true), "the host's network"),
+            (warn(adding("cap_ipc_lock"), false), "locking more memory"),
         ] {
             let message = message.unwrap();
             assert!(

@@ -28,7 +28,7 @@ pub(super) fn create(
                 fs::create_dir_all(dir).map_err(CreateError::file(dir))?;
             }
             let mut lower = image.layers.clone();
-            if let Some(layer) = Layer::of(container, |path| image.resolve(path)) {
+            if let Some(layer) = Layer::for_container(container, |path| image.resolve(path)) {
                 match layer.ensure(&context.config.dirs.data) {
                     Ok(dir) => lower.insert(0, dir),
                     Err(error) => {

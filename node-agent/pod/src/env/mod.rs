@@ -204,12 +204,12 @@ fn value_of(input: &Input<'_>, variable: &EnvVar, given: &Variables) -> Result<O
     let namespace = skiff_pod_spec::pod::namespace(input.pod);
     let Some(source) = &variable.value_from else {
         let value = variable.value.as_deref().unwrap_or_default();
-        let see = |name: &str| {
+        let lookup = |name: &str| {
             given
                 .get(name)
                 .or_else(|| input.services.get(name).map(String::as_str))
         };
-        return expand_within(input.budget, value, see).map(Some);
+        return expand_within(input.budget, value, lookup).map(Some);
     };
     if let Some(reference) = &source.field_ref {
         let value = downward::pod(input.pod, &reference.field_path, input.facts)?;
@@ -464,13 +464,13 @@ mod tests {
 
     #[test]
     fn a_resource_may_be_that_of_a_named_container() {
-        let of = |name: &str| {
+        let read = |name: &str| {
             let reference = json!({"containerName": name, "resource": "limits.cpu", "divisor": "1m"});
             let env = json!([{"name": "CPU", "valueFrom": {"resourceFieldRef": reference}}]);
             run(json!({"name": "c", "env": env, "resources": {"limits": {"cpu": "1"}}}))
         };
-        assert_eq!(get(&of("c").expect("environment"), "CPU"), Some("1000"));
-        of("other").expect_err("no such container");
+        assert_eq!(get(&read("c").expect("environment"), "CPU"), Some("1000"));
+        read("other").expect_err("no such container");
     }
 
     #[test]

@@ -213,7 +213,7 @@ impl Sampler {
             running.map_or(0, |running| running.pid)
         };
         let first: Vec<u32> = self.limits.containers.iter().map(first_pid).collect();
-        let members = Processes::below(self.supervisor).of_containers(self.supervisor, &first);
+        let members = Processes::below(self.supervisor).by_container(self.supervisor, &first);
         let usages: Vec<Usage> = members.iter().map(|processes| Usage::read(processes)).collect();
         let files = self.mounts.iter().map(|mount| sample::tmpfs_bytes(mount)).sum();
         let exceeded = |measure: fn(&Usage) -> u64| {

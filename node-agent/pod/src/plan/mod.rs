@@ -9,7 +9,7 @@ use skiff_objects::{ContainerFacts as _, PodFacts as _};
 use skiff_pod_spec::pod::{self, Kind};
 
 use crate::{
-    model::{Ended, Image, Instance, Sandbox, State, Step, View},
+    model::{Image, Instance, Sandbox, State, Step, Termination, View},
     resize::{Change, is_pod_changing},
 };
 
@@ -91,28 +91,28 @@ pub(crate) fn plan(pod: &Pod, view: &View, now: Timestamp) -> Plan {
     }
     match &view.sandbox {
         Sandbox::Absent => plan.actions.push(Action::Sandbox),
-        Sandbox::Failed(hold) if !is_pending(hold.until, now) => plan.actions.push(Action::Sandbox),
-        Sandbox::Failed(hold) => plan.wake_at(hold.until),
+        Sandbox::Failed(waiting) if !is_pending(waiting.until, now) => plan.actions.push(Action::Sandbox),
+        Sandbox::Failed(waiting) => plan.wake_at(waiting.until),
         _ => {}
     }
     match &view.volumes {
         Step::Absent => plan.actions.push(Action::Volumes),
-        Step::Failed(hold) if !is_pending(hold.until, now) => plan.actions.push(Action::Volumes),
-        Step::Failed(hold) => plan.wake_at(hold.until),
+        Step::Failed(waiting) if !is_pending(waiting.until, now) => plan.actions.push(Action::Volumes),
+        Step::Failed(waiting) => plan.wake_at(waiting.until),
         _ => {}
     }
     if is_restarting_all(view, &containers) {
         restart_all(view, &containers, &mut plan);
         return plan;
     }
-    let mut is_held = false;
+    let mut is_delayed = false;
     for container in due_containers(pod, view, &containers) {
         advance(pod, view, container, now, &mut plan);
-        if is_held {
+        if is_delayed {
             let start = Action::Start(container.name.clone());
             plan.actions.retain(|action| *action != start);
         }
-        is_held |= holds_later_containers(view, container, &plan);
+        is_delayed |= delays_later_containers(view, container, &plan);
     }
     for (_, container) in &containers {
         let Some(instance) = view.containers.get(&container.name) else {
@@ -165,7 +165,7 @@ pub(crate) fn is_replacing(pod: &Pod, view: &View) -> bool {
         let is_outdated = container.image.as_ref() != Some(&instance.image_name);
         let is_pull_failing = matches!(
             instance.image,
-            Image::Failed { .. } | Image::Pulling { hold: Some(_), .. }
+            Image::Failed { .. } | Image::Pulling { waiting: Some(_), .. }
         );
         match &instance.state {
             State::Waiting => false,
@@ -206,7 +206,7 @@ fn restart_all(view: &View, containers: &[(Kind, Container)], plan: &mut Plan) {
 }
 
 /// Returns the action of the first of a container's `restartPolicyRules` that matches an exit.
-fn rule_action<'a>(container: &'a Container, ended: &Ended) -> Option<&'a str> {
+fn rule_action<'a>(container: &'a Container, ended: &Termination) -> Option<&'a str> {
     container.restart_policy_rules.iter().flatten().find_map(|rule| {
         let codes = rule.exit_codes.as_ref()?;
         let listed = codes.values.iter().flatten().any(|code| *code == ended.code);
@@ -223,7 +223,7 @@ fn resize(
     now: Timestamp,
     plan: &mut Plan,
 ) {
-    let change = Change::of(pod, container, instance);
+    let change = Change::new(pod, container, instance);
     if !change.any() || view.resize_pending.is_some() {
         return;
     }
@@ -237,7 +237,7 @@ fn resize(
             name,
         }),
         Step::Doing => {}
-        Step::Failed(hold) if is_pending(hold.until, now) => plan.wake_at(hold.until),
+        Step::Failed(waiting) if is_pending(waiting.until, now) => plan.wake_at(waiting.until),
         Step::Absent | Step::Ready | Step::Failed(_) => plan.actions.push(Action::Resize(name)),
     }
 }
@@ -254,7 +254,7 @@ fn resize_pod(pod: &Pod, view: &View, containers: &[(Kind, Container)], now: Tim
     let is_waiting = containers.iter().any(|(_, container)| {
         view.containers.get(&container.name).is_some_and(|instance| {
             matches!(instance.state, State::Creating | State::Stopping { .. })
-                || Change::of(pod, container, instance).any()
+                || Change::new(pod, container, instance).any()
         })
     });
     if is_waiting {
@@ -262,7 +262,7 @@ fn resize_pod(pod: &Pod, view: &View, containers: &[(Kind, Container)], now: Tim
     }
     match &view.resize {
         Step::Doing => {}
-        Step::Failed(hold) if is_pending(hold.until, now) => plan.wake_at(hold.until),
+        Step::Failed(waiting) if is_pending(waiting.until, now) => plan.wake_at(waiting.until),
         Step::Absent | Step::Ready | Step::Failed(_) => plan.actions.push(Action::ResizePod),
     }
 }
@@ -322,8 +322,8 @@ fn due_containers<'a>(pod: &Pod, view: &View, containers: &'a [(Kind, Container)
 
 /// Returns whether a container's postStart hook is running or about to. The kubelet starts containers one
 /// after the other, each with its hook, and service meshes rely on that to hold an application until its
-/// proxy is ready. A container that fails to start holds no other.
-fn holds_later_containers(view: &View, container: &Container, plan: &Plan) -> bool {
+/// proxy is ready. A container that fails to start delays no other.
+fn delays_later_containers(view: &View, container: &Container, plan: &Plan) -> bool {
     let lifecycle = container.lifecycle.as_ref();
     if lifecycle.is_none_or(|lifecycle| lifecycle.post_start.is_none()) {
         return false;
@@ -364,13 +364,17 @@ fn advance(pod: &Pod, view: &View, container: &Container, now: Timestamp, plan: 
     match &instance.image {
         Image::Unknown => plan.actions.push(Action::Pull(container.name.clone())),
         Image::Pulling { .. } => {}
-        Image::Failed { hold, .. } if !is_pending(hold.until, now) => {
+        Image::Failed { waiting, .. } if !is_pending(waiting.until, now) => {
             plan.actions.push(Action::Pull(container.name.clone()));
         }
-        Image::Failed { hold, .. } => plan.wake_at(hold.until),
+        Image::Failed { waiting, .. } => plan.wake_at(waiting.until),
         Image::Present => {
-            if let Some(hold) = instance.hold.as_ref().filter(|hold| is_pending(hold.until, now)) {
-                plan.wake_at(hold.until);
+            if let Some(waiting) = instance
+                .waiting
+                .as_ref()
+                .filter(|waiting| is_pending(waiting.until, now))
+            {
+                plan.wake_at(waiting.until);
             } else if matches!(view.sandbox, Sandbox::Ready(_)) && view.volumes == Step::Ready {
                 plan.actions.push(Action::Start(container.name.clone()));
             }
@@ -385,23 +389,23 @@ pub(crate) fn is_pending(until: Timestamp, now: Timestamp) -> bool {
 }
 
 /// Returns when the next instance may start.
-pub(crate) fn backoff_end(instance: &Instance, ended: &Ended) -> Timestamp {
+pub(crate) fn backoff_end(instance: &Instance, ended: &Termination) -> Timestamp {
     let wait = SignedDuration::from_secs(i64::from(backoff(instance, ended)));
     ended.finished_at.checked_add(wait).unwrap_or(ended.finished_at)
 }
 
 /// Returns until when the status shows an exit instead of the backoff, so that watchers see it.
-pub(crate) fn shown_until(ended: &Ended) -> Timestamp {
+pub(crate) fn shown_until(ended: &Termination) -> Timestamp {
     let moment = SignedDuration::from_secs(1);
     ended.finished_at.checked_add(moment).unwrap_or(ended.finished_at)
 }
 
 /// Returns the seconds that the next instance waits.
-pub(crate) fn backoff(instance: &Instance, ended: &Ended) -> u32 {
+pub(crate) fn backoff(instance: &Instance, ended: &Termination) -> u32 {
     if ran_long(ended) { 0 } else { instance.backoff_s }
 }
 
-fn ran_long(ended: &Ended) -> bool {
+fn ran_long(ended: &Termination) -> bool {
     ended
         .started_at
         .is_some_and(|start| ended.finished_at.duration_since(start).as_secs() >= 600)
@@ -409,7 +413,7 @@ fn ran_long(ended: &Ended) -> bool {
 
 /// The back-off of the instance after the next one: none at first, then 10 s doubling to 5 min; an instance
 /// that ran for 10 minutes starts over. Source: Kubernetes, "Pod Lifecycle", container restart policy.
-pub(crate) fn next_backoff(current_s: u32, ended: &Ended) -> u32 {
+pub(crate) fn next_backoff(current_s: u32, ended: &Termination) -> u32 {
     next_delay_s(if ran_long(ended) { 0 } else { current_s })
 }
 
@@ -433,7 +437,7 @@ fn restart_policy<'a>(pod: &'a Pod, container: &'a Container) -> &'a str {
 }
 
 /// Returns whether a container restarts after this exit.
-pub(crate) fn restarts(pod: &Pod, container: &Container, ended: &Ended) -> bool {
+pub(crate) fn restarts(pod: &Pod, container: &Container, ended: &Termination) -> bool {
     let Some(spec) = &pod.spec else { return false };
     if ended.again || rule_action(container, ended).is_some() {
         return true;

@@ -1,7 +1,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::model::{FailedProbe, Hold};
+use crate::model::{FailedProbe, WaitingReason};
 
 fn at(seconds: i64) -> Timestamp {
     Timestamp::from_second(1_000_000 + seconds).expect("time")
@@ -46,7 +46,7 @@ fn running() -> State {
 }
 
 fn exited(code: i32, finished: i64) -> State {
-    State::Exited(Ended {
+    State::Exited(Termination {
         code,
         signal: None,
         reason: "Error".into(),
@@ -304,7 +304,7 @@ fn a_post_start_hook_holds_the_later_containers_unless_its_own_cannot_start() {
     let pull = Action::Pull("b".into());
     assert_eq!(actions(&|b| b.image = Image::Unknown), [start("a"), pull]);
     let pulling = Image::Pulling {
-        hold: None,
+        waiting: None,
         backoff_s: 0,
     };
     assert_eq!(actions(&|b| b.image = pulling.clone()), [start("a")]);
@@ -438,14 +438,14 @@ fn another_image_restarts_the_container() {
 }
 
 #[test]
-fn a_hold_is_waited_for() {
+fn a_waiting_container_starts_at_its_retry_time() {
     let mut view = view(&[("a", State::Waiting), ("b", running())]);
-    let hold = Hold {
+    let waiting = WaitingReason {
         reason: "CreateContainerConfigError".into(),
         message: String::new(),
         until: at(7),
     };
-    view.containers.get_mut("a").expect("a").hold = Some(hold);
+    view.containers.get_mut("a").expect("a").waiting = Some(waiting);
     assert_eq!(plan(&pod(two()), &view, at(1)).wake, Some(at(7)));
     assert_eq!(plan(&pod(two()), &view, at(7)).actions, [start("a")]);
 }
@@ -607,7 +607,7 @@ fn a_replacement_lasts_until_the_new_instance_runs_or_a_step_fails() {
     if let State::Exited(ended) = &mut stopped {
         ended.again = true;
     }
-    let hold = Hold {
+    let waiting = WaitingReason {
         reason: "ErrImagePull".into(),
         message: String::new(),
         until: at(10),
@@ -618,7 +618,7 @@ fn a_replacement_lasts_until_the_new_instance_runs_or_a_step_fails() {
             stopped.clone(),
             "old",
             Image::Pulling {
-                hold: None,
+                waiting: None,
                 backoff_s: 0,
             },
             true,
@@ -630,7 +630,7 @@ fn a_replacement_lasts_until_the_new_instance_runs_or_a_step_fails() {
             stopped,
             "old",
             Image::Pulling {
-                hold: Some(hold),
+                waiting: Some(waiting),
                 backoff_s: 10,
             },
             false,

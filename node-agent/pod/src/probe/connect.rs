@@ -40,7 +40,7 @@ pub(crate) struct Endpoint {
 
 impl Endpoint {
     /// Returns where a probe or hook connects to: the pod's `ip`, unless it names another host.
-    pub fn of(
+    pub fn new(
         container: &Container,
         host: Option<&str>,
         port: &IntOrString,
@@ -101,7 +101,7 @@ pub(crate) struct Client {
 impl Client {
     /// Returns a client that connects from the node's network namespace. For a `hostNetwork` pod it connects
     /// from the host's, where that has a route.
-    pub fn of(context: &Context, pod: &Pod, ip: IpAddr) -> Self {
+    pub fn new(context: &Context, pod: &Pod, ip: IpAddr) -> Self {
         Self {
             network: context.traffic.network_now(),
             is_host_network: pod.uses_host_network(),

@@ -1,5 +1,5 @@
 //! Probes of a running container: startup first, then liveness and readiness. Each runs in a task, and
-//! reports verdicts to the worker. Source: Kubernetes, "Configure Liveness, Readiness and Startup Probes".
+//! reports results to the worker. Source: Kubernetes, "Configure Liveness, Readiness and Startup Probes".
 
 mod connect;
 mod early;
@@ -34,7 +34,7 @@ use crate::{context::Context, env, exec, handle::Handle, model};
 
 /// A probe's report to the worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum ProbeResult {
     /// Readiness has changed.
     Ready(bool),
     /// The startup probe has succeeded.
@@ -65,8 +65,8 @@ pub(crate) struct Target {
     pub ip: IpAddr,
     /// Start of the process.
     pub started_at: Timestamp,
-    /// Receives each verdict. Returns false when the worker is gone.
-    pub report: Arc<dyn Fn(Verdict) -> bool + Send + Sync>,
+    /// Receives each result. Returns false when the worker is gone.
+    pub report: Arc<dyn Fn(ProbeResult) -> bool + Send + Sync>,
 }
 
 /// Longest output of a probe in an event. Source: Kubernetes' limit of 10 KiB for probe output.
@@ -126,7 +126,7 @@ async fn follow<F>(
     ran: Duration,
     mut early: EarlyAttempts,
     attempt: impl Fn() -> F,
-    report: impl Fn(Verdict) -> bool,
+    report: impl Fn(ProbeResult) -> bool,
     record: impl Fn(bool, Duration),
 ) where
     F: Future<Output = Result<(), ProbeFailure>>,
@@ -160,7 +160,7 @@ async fn follow<F>(
                     result: &failure.to_string(),
                 }
                 .to_string();
-                if !report(Verdict::Unhealthy(message)) {
+                if !report(ProbeResult::Unhealthy(message)) {
                     return;
                 }
                 // A probe that could not run says nothing about the container.
@@ -171,19 +171,19 @@ async fn follow<F>(
             }
         };
         record(is_success, began.elapsed());
-        let verdict = match (counter.record(is_success), kind) {
+        let result = match (counter.record(is_success), kind) {
             (Some(Outcome::Up), "startup") => {
-                report(Verdict::Started);
+                report(ProbeResult::Started);
                 return;
             }
-            (Some(outcome), "readiness") => Verdict::Ready(outcome == Outcome::Up),
-            (Some(Outcome::Down), _) => Verdict::Failing {
+            (Some(outcome), "readiness") => ProbeResult::Ready(outcome == Outcome::Up),
+            (Some(Outcome::Down), _) => ProbeResult::Failing {
                 kind,
                 grace_s: probe.termination_grace_period_seconds,
             },
             _ => continue,
         };
-        if !report(verdict) {
+        if !report(result) {
             return;
         }
     }
@@ -238,9 +238,9 @@ async fn run(target: &Target, probe: &Probe, kind: &str, timeout: Duration) -> R
             )),
         };
     }
-    let client = Client::of(&target.context, &target.pod, target.ip);
+    let client = Client::new(&target.context, &target.pod, target.ip);
     let endpoint = |host: &Option<String>, port: &IntOrString| {
-        Endpoint::of(&target.container, host.as_deref(), port, target.ip)
+        Endpoint::new(&target.container, host.as_deref(), port, target.ip)
             .map_err(|error| ProbeFailure::Errored(chain(&error)))
     };
     if let Some(action) = &probe.http_get {
@@ -360,30 +360,30 @@ mod tests {
 
     use super::*;
 
-    /// Returns the verdicts of the first minute, with their milliseconds since the start. `at` gives the
+    /// Returns the results of the first minute, with their milliseconds since the start. `at` gives the
     /// result of an attempt at each time.
-    async fn verdicts_of(
+    async fn results_for(
         kind: &'static str,
         probe: Value,
         at: impl Fn(u128) -> Result<(), ProbeFailure>,
-    ) -> Vec<(u128, Verdict)> {
-        verdicts_after(kind, probe, Duration::ZERO, false, at).await
+    ) -> Vec<(u128, ProbeResult)> {
+        results_after(kind, probe, Duration::ZERO, false, at).await
     }
 
-    /// Like [`verdicts_of`], for a container that has already been running for `ran`.
-    async fn verdicts_after(
+    /// Like [`results_for`], for a container that has already been running for `ran`.
+    async fn results_after(
         kind: &'static str,
         probe: Value,
         ran: Duration,
         is_woken: bool,
         at: impl Fn(u128) -> Result<(), ProbeFailure>,
-    ) -> Vec<(u128, Verdict)> {
+    ) -> Vec<(u128, ProbeResult)> {
         let probe = serde_json::from_value(probe).expect("probe");
         let start = tokio::time::Instant::now();
-        let verdicts = parking_lot::Mutex::new(Vec::new());
+        let results = parking_lot::Mutex::new(Vec::new());
         let attempt = || std::future::ready(at(start.elapsed().as_millis()));
-        let report = |verdict| {
-            verdicts.lock().push((start.elapsed().as_millis(), verdict));
+        let report = |result| {
+            results.lock().push((start.elapsed().as_millis(), result));
             true
         };
         let probing = follow(
@@ -396,7 +396,7 @@ mod tests {
             |_, _| {},
         );
         let _ = tokio::time::timeout(Duration::from_secs(60), probing).await;
-        verdicts.into_inner()
+        results.into_inner()
     }
 
     fn up_from(ms: u128) -> impl Fn(u128) -> Result<(), ProbeFailure> {
@@ -407,17 +407,17 @@ mod tests {
         ProbeFailure::Failed("refused".into())
     }
 
-    fn is_failing((_, verdict): &(u128, Verdict)) -> bool {
-        matches!(verdict, Verdict::Failing { .. })
+    fn is_failing((_, result): &(u128, ProbeResult)) -> bool {
+        matches!(result, ProbeResult::Failing { .. })
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_container_has_a_period_to_come_up_before_a_failure_counts() {
         let once = json!({"periodSeconds": 5, "failureThreshold": 1});
         for kind in ["liveness", "startup"] {
-            let slow = verdicts_of(kind, once.clone(), up_from(4_000)).await;
+            let slow = results_for(kind, once.clone(), up_from(4_000)).await;
             assert!(!slow.iter().any(is_failing), "{kind}: {slow:?}");
-            let dead = verdicts_of(kind, once.clone(), |_| Err(failed())).await;
+            let dead = results_for(kind, once.clone(), |_| Err(failed())).await;
             let first = dead
                 .iter()
                 .find(|report| is_failing(report))
@@ -428,19 +428,25 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_server_that_listens_a_moment_later_is_ready_at_once() {
-        for (kind, verdict) in [("readiness", Verdict::Ready(true)), ("startup", Verdict::Started)] {
+        for (kind, result) in [
+            ("readiness", ProbeResult::Ready(true)),
+            ("startup", ProbeResult::Started),
+        ] {
             let probe = json!({"initialDelaySeconds": 1});
-            let verdicts = verdicts_of(kind, probe.clone(), up_from(1_200)).await;
-            assert_eq!(verdicts, [(1_350, verdict.clone())]);
+            let results = results_for(kind, probe.clone(), up_from(1_200)).await;
+            assert_eq!(results, [(1_350, result.clone())]);
             // The container's startup probe took long, or the container was adopted from an earlier agent.
-            let verdicts = verdicts_after(kind, probe, Duration::from_secs(3600), false, up_from(200)).await;
-            assert_eq!(verdicts, [(350, verdict)]);
+            let results = results_after(kind, probe, Duration::from_secs(3600), false, up_from(200)).await;
+            assert_eq!(results, [(350, result)]);
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_woken_container_is_ready_soon_after_it_listens_and_its_initial_delay() {
-        for (kind, verdict) in [("readiness", Verdict::Ready(true)), ("startup", Verdict::Started)] {
+        for (kind, result) in [
+            ("readiness", ProbeResult::Ready(true)),
+            ("startup", ProbeResult::Started),
+        ] {
             for (delay, up, expected) in [
                 (0, 5, 5..8),
                 (0, 3_000, 3_000..3_200),
@@ -448,12 +454,12 @@ mod tests {
                 (2, 5, 2_000..2_001),
             ] {
                 let probe = json!({"initialDelaySeconds": delay});
-                let verdicts = verdicts_after(kind, probe, Duration::ZERO, true, up_from(up)).await;
+                let results = results_after(kind, probe, Duration::ZERO, true, up_from(up)).await;
                 assert!(
-                    verdicts
+                    results
                         .iter()
-                        .any(|(at, reported)| expected.contains(at) && *reported == verdict),
-                    "{verdicts:?}"
+                        .any(|(at, reported)| expected.contains(at) && *reported == result),
+                    "{results:?}"
                 );
             }
         }
@@ -467,10 +473,10 @@ mod tests {
                 attempts.set(attempts.get() + 1);
                 up_from(up)(now)
             };
-            verdicts_after("readiness", json!({"periodSeconds": 1}), Duration::ZERO, true, at).await;
+            results_after("readiness", json!({"periodSeconds": 1}), Duration::ZERO, true, at).await;
             assert!(attempts.get() < most, "{attempts:?}");
         }
-        let dead = verdicts_after("startup", json!({}), Duration::ZERO, true, |_| Err(failed())).await;
+        let dead = results_after("startup", json!({}), Duration::ZERO, true, |_| Err(failed())).await;
         assert_eq!((dead.iter().position(is_failing), dead[3].0), (Some(3), 30_000));
     }
 
@@ -480,7 +486,7 @@ mod tests {
             serde_json::from_value(json!({"name": "a", "ports": [{"name": "web", "containerPort": 80}]}))
                 .expect("container");
         let pod = IpAddr::from([10, 1, 0, 5]);
-        let to = |host| Endpoint::of(&container, host, &IntOrString::String("web".into()), pod);
+        let to = |host| Endpoint::new(&container, host, &IntOrString::String("web".into()), pod);
         for (host, ip) in [
             (None, "10.1.0.5"),
             (Some("web.example"), "web.example"),
@@ -491,11 +497,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_probe_that_could_not_be_carried_out_is_told_and_does_not_count() {
+    async fn a_probe_that_could_not_run_is_reported_and_does_not_count() {
         let errored = |_| Err(ProbeFailure::Errored("no such program".into()));
-        let verdicts = verdicts_of("liveness", json!({"failureThreshold": 1}), errored).await;
+        let results = results_for("liveness", json!({"failureThreshold": 1}), errored).await;
         let text = "Liveness probe errored and resulted in unknown state: no such program";
-        assert_eq!(verdicts[0], (10_000, Verdict::Unhealthy(text.into())));
-        assert!(!verdicts.iter().any(is_failing), "{verdicts:?}");
+        assert_eq!(results[0], (10_000, ProbeResult::Unhealthy(text.into())));
+        assert!(!results.iter().any(is_failing), "{results:?}");
     }
 }

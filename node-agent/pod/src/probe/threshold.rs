@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_verdict_needs_its_threshold_and_is_told_once() {
+    fn a_result_needs_its_threshold_and_is_reported_once() {
         let mut counter = ThresholdCounter::new(Some(2), Some(3));
         assert_eq!(counter.record(true), None);
         assert_eq!(counter.record(true), Some(Outcome::Up));

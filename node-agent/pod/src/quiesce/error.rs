@@ -78,7 +78,7 @@ impl Cause {
         }
     }
 
-    pub fn of(self, pod: &str) -> QuiesceError {
+    pub fn for_pod(self, pod: &str) -> QuiesceError {
         QuiesceError {
             pod: pod.into(),
             cause: self,

@@ -21,7 +21,7 @@ pub(super) enum Freezer {
 
 impl Freezer {
     /// Returns the freezer of the pod with this run directory.
-    pub fn of(dir: &Path) -> Result<Self, Cause> {
+    pub fn find(dir: &Path) -> Result<Self, Cause> {
         let pod = inspect(dir)?.ok_or(Cause::Changing)?;
         if pod.containers.iter().any(|container| container.cgroup.is_none()) {
             return Err(Cause::NoFreezer);

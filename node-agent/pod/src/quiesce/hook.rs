@@ -36,7 +36,7 @@ pub(super) struct Hooks {
 }
 
 impl Hooks {
-    pub fn of(pod: &Pod) -> Result<Self, Cause> {
+    pub fn from_pod(pod: &Pod) -> Result<Self, Cause> {
         let invalid = |key: &str, expected: &str| Cause::Annotation {
             key: key.into(),
             expected: expected.into(),

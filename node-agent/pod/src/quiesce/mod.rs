@@ -4,9 +4,8 @@
 //! closes, so it does not depend on the agent, and it needs nothing new from the supervisor. If it is killed,
 //! this agent, the next one or `skiff down` undoes the steps in its `journal`.
 //!
-//! The pauses of one pod take turns, because shared ones could chain beyond every limit. After each pause
-//! comes a *rest*, in which the pod runs for at least as long. A *turn* is the set of locks that a pause
-//! holds.
+//! The pauses of one pod run one after another, because overlapping ones could chain beyond every limit.
+//! Each is followed by a cooldown, in which the pod runs for at least as long.
 
 mod error;
 mod freezer;
@@ -46,7 +45,7 @@ use crate::{
 };
 
 /// The longest wait for a pod's probes, container starts and other pauses.
-const TURN_TIMEOUT: Duration = Duration::from_secs(60);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 impl Pods {
@@ -58,10 +57,10 @@ impl Pods {
             drop(view);
             let checked = match method {
                 Quiesce::Freeze if is_running => freezer(&target.dirs.run).map(drop),
-                Quiesce::Hook if is_running => Hooks::of(&target.state.pod()).map(drop),
+                Quiesce::Hook if is_running => Hooks::from_pod(&target.state.pod()).map(drop),
                 _ => Ok(()),
             };
-            checked.map_err(|cause| cause.of(&target.name))
+            checked.map_err(|cause| cause.for_pod(&target.name))
         })
     }
 
@@ -73,41 +72,41 @@ impl Pods {
         pod_uids: &[String],
         method: Quiesce,
         limit: Duration,
-    ) -> Result<Paused, QuiesceError> {
+    ) -> Result<PausedPods, QuiesceError> {
         for uid in pod_uids {
-            let removed = timeout(TURN_TIMEOUT, self.outwait_removal(uid)).await;
-            removed.map_err(|_| Cause::Changing.of(uid))?;
+            let removed = timeout(LOCK_TIMEOUT, self.await_removal(uid)).await;
+            removed.map_err(|_| Cause::Changing.for_pod(uid))?;
         }
-        let mut rested = Vec::new();
-        let mut turns = Vec::new();
-        // The rests of all pods are awaited first, because this wait holds up no probe.
+        let mut cooled = Vec::new();
+        let mut locked = Vec::new();
+        // The cooldowns of all pods are awaited first, because this wait holds up no probe.
         for target in self.targets(pod_uids)? {
-            let rest = timeout(TURN_TIMEOUT, Arc::clone(&target.state.rest).lock_owned()).await;
-            rested.push((rest.map_err(|_| Cause::Busy.of(&target.name))?, target));
+            let cooldown = timeout(LOCK_TIMEOUT, Arc::clone(&target.state.cooldown).lock_owned()).await;
+            cooled.push((cooldown.map_err(|_| Cause::Busy.for_pod(&target.name))?, target));
         }
-        for (rest, target) in rested {
-            let turn = timeout(TURN_TIMEOUT, target.take_turn(rest, method)).await;
-            let turn = turn.unwrap_or(Err(Cause::Busy));
-            turns.push((turn.map_err(|cause| cause.of(&target.name))?, target));
+        for (cooldown, target) in cooled {
+            let locks = timeout(LOCK_TIMEOUT, target.lock(cooldown, method)).await;
+            let locks = locks.unwrap_or(Err(Cause::Busy));
+            locked.push((locks.map_err(|cause| cause.for_pod(&target.name))?, target));
         }
         let resume = CancellationToken::new();
         let guard = resume.clone().drop_guard();
-        let pausing = turns.into_iter().map(|(turn, target)| async {
+        let pausing = locked.into_iter().map(|(locks, target)| async {
             let (paused, is_paused) = oneshot::channel();
             let name = target.name.clone();
-            let task = tokio::spawn(target.pause(turn, limit, paused, resume.clone()));
+            let task = tokio::spawn(target.pause(locks, limit, paused, resume.clone()));
             match is_paused.await {
                 Ok(()) => Ok((name, task)),
-                Err(_) => Err(outcome(task).await.err().unwrap_or(Cause::Ran).of(&name)),
+                Err(_) => Err(outcome(task).await.err().unwrap_or(Cause::Ran).for_pod(&name)),
             }
         });
         let pods = try_join_all(pausing).await?;
-        Ok(Paused { guard, pods })
+        Ok(PausedPods { guard, pods })
     }
 
     /// Waits while a pod's sandbox is being removed. Such a pod cannot be paused, and afterwards needs no
     /// pause. This polls, because the worker of a deleted pod ends without publishing its last state.
-    async fn outwait_removal(&self, uid: &str) {
+    async fn await_removal(&self, uid: &str) {
         let is_removing = |state: Arc<PodState>| matches!(state.view.borrow().sandbox, Sandbox::Removing);
         while self.state(uid).is_some_and(is_removing) {
             sleep(REMOVAL_POLL_INTERVAL).await;
@@ -130,7 +129,7 @@ impl Pods {
                     state,
                 });
             } else if crate::supervisors::may_have_processes(&dirs.run.join("pods").join(uid)) {
-                return Err(Cause::Changing.of(uid));
+                return Err(Cause::Changing.for_pod(uid));
             }
         }
         Ok(targets)
@@ -140,14 +139,14 @@ impl Pods {
 /// Pods that are paused. Dropping it resumes them.
 #[derive(Debug)]
 #[must_use]
-pub struct Paused {
+pub struct PausedPods {
     guard: DropGuard,
     pods: Vec<(String, PauseTask)>,
 }
 
 type PauseTask = JoinHandle<Result<Duration, Cause>>;
 
-impl Paused {
+impl PausedPods {
     /// Resumes the pods, and returns the longest pause.
     ///
     /// # Errors
@@ -158,7 +157,7 @@ impl Paused {
         let (names, tasks): (Vec<_>, Vec<_>) = self.pods.into_iter().unzip();
         let mut longest = Duration::ZERO;
         for (name, pause) in names.iter().zip(join_all(tasks.into_iter().map(outcome)).await) {
-            longest = longest.max(pause.map_err(|cause| cause.of(name))?);
+            longest = longest.max(pause.map_err(|cause| cause.for_pod(name))?);
         }
         Ok(longest)
     }
@@ -175,57 +174,57 @@ struct Target {
     state: Arc<PodState>,
 }
 
-/// The right to pause a pod. The agent starts nothing in it meanwhile.
-struct Turn {
-    rest: OwnedMutexGuard<()>,
+/// The locks that a pause holds. The agent starts nothing in the pod meanwhile.
+struct PauseLocks {
+    cooldown: OwnedMutexGuard<()>,
     activity: OwnedRwLockWriteGuard<()>,
     calls: Option<OwnedMutexGuard<()>>,
     method: Method,
 }
 
 impl Target {
-    async fn take_turn(&self, rest: OwnedMutexGuard<()>, method: Quiesce) -> Result<Turn, Cause> {
-        let mut turn = Turn {
-            rest,
+    async fn lock(&self, cooldown: OwnedMutexGuard<()>, method: Quiesce) -> Result<PauseLocks, Cause> {
+        let mut locks = PauseLocks {
+            cooldown,
             activity: Arc::clone(&self.state.activity).write_owned().await,
             calls: None,
             method: Method::Idle,
         };
         let handle = match self.state.supervisor() {
             Some(handle) if !is_stopping(&self.state.view.borrow()) => handle,
-            None if !crate::supervisors::may_have_processes(&self.dirs.run) => return Ok(turn),
+            None if !crate::supervisors::may_have_processes(&self.dirs.run) => return Ok(locks),
             _ => return Err(Cause::Changing),
         };
-        let (calls, mut containers) = handle.hold().await?;
+        let (calls, mut containers) = handle.block_calls().await?;
         containers.retain(|container| container.exit.is_none());
-        turn.calls = Some(calls);
-        turn.method = match method {
+        locks.calls = Some(calls);
+        locks.method = match method {
             Quiesce::Freeze if !containers.is_empty() => {
                 freezer(&self.dirs.run)?.map_or(Method::Stop(handle.pid()), Method::Freeze)
             }
             Quiesce::Hook if !containers.is_empty() => {
-                let hooks = Hooks::of(&self.state.pod())?;
+                let hooks = Hooks::from_pod(&self.state.pod())?;
                 Method::Hook(hooks.resolve(&self.dirs, &containers).await?)
             }
             // A pod without containers is stopped too, because in a shared PID namespace their children can
             // outlive them.
             _ => Method::Stop(handle.pid()),
         };
-        Ok(turn)
+        Ok(locks)
     }
 
-    /// Keeps the pod paused until `resume`. Runs as a task of its own, so that the turn lasts until the pod
+    /// Keeps the pod paused until `resume`. Runs as a task of its own, so that the locks last until the pod
     /// runs again.
     async fn pause(
         self,
-        turn: Turn,
+        locks: PauseLocks,
         limit: Duration,
         paused: oneshot::Sender<()>,
         resume: CancellationToken,
     ) -> Result<Duration, Cause> {
         let request = Request {
             dir: self.dirs.run.clone(),
-            method: turn.method,
+            method: locks.method,
             limit,
         };
         let until = async {
@@ -246,10 +245,10 @@ impl Target {
                 .warn_pod(&self.state.pod(), "FailedResume", cause.to_string());
         }
         resume_abandoned(&self.dirs).await;
-        drop((turn.calls, turn.activity));
+        drop((locks.calls, locks.activity));
         tokio::spawn(async move {
             sleep(start.elapsed()).await;
-            drop(turn.rest);
+            drop(locks.cooldown);
         });
         result
     }
@@ -258,7 +257,7 @@ impl Target {
 /// Returns the pod's freezer. Without one, `SIGSTOP` pauses it: both stop every thread between two system
 /// calls, and the copy is discarded if one has run.
 fn freezer(pod_dir: &Path) -> Result<Option<Freezer>, Cause> {
-    match Freezer::of(pod_dir) {
+    match Freezer::find(pod_dir) {
         Err(Cause::NoFreezer) => Ok(None),
         found => found.map(Some),
     }

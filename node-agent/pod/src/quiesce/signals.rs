@@ -49,7 +49,7 @@ impl Process {
 
 /// The processes below a supervisor, down to the first ones that run.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Census {
+pub(super) struct TreeSnapshot {
     sealed: BTreeSet<Process>,
     /// The processes without a seal, each with whether a signal has stopped all its threads.
     unsealed: Vec<(Process, bool)>,
@@ -64,50 +64,50 @@ pub(super) fn stop(
     supervisor: u32,
     mut record: impl FnMut(Process) -> Result<(), Cause>,
     tick: Tick<'_>,
-) -> Result<Census, Cause> {
+) -> Result<TreeSnapshot, Cause> {
     if !Path::new("/proc/thread-self/children").exists() {
         return Err(Cause::NoChildLists);
     }
     let mut recorded = BTreeSet::new();
     let mut previous = None;
     loop {
-        let census = Census::take(supervisor)?;
+        let snapshot = TreeSnapshot::take(supervisor)?;
         // Lists of children are exact only while nothing changes, so two walks must agree.
-        if census.unsealed.is_empty() && !census.is_torn && previous.as_ref() == Some(&census) {
-            return Ok(census);
+        if snapshot.unsealed.is_empty() && !snapshot.is_torn && previous.as_ref() == Some(&snapshot) {
+            return Ok(snapshot);
         }
         // Seals are sent last, because a seal could otherwise stop, unrecorded, a process that another has
         // just continued.
-        let are_stopped = census.unsealed.iter().all(|(_, is_stopped)| *is_stopped);
-        for &(process, is_stopped) in census.unsealed.iter().filter(|one| one.1 == are_stopped) {
+        let are_stopped = snapshot.unsealed.iter().all(|(_, is_stopped)| *is_stopped);
+        for &(process, is_stopped) in snapshot.unsealed.iter().filter(|one| one.1 == are_stopped) {
             // A process that the pod has stopped itself is not recorded, so that it stays stopped.
             if !is_stopped && recorded.insert(process) {
                 record(process)?;
             }
             process.signal(Signal::STOP)?;
         }
-        previous = Some(census);
+        previous = Some(snapshot);
         tick()?;
     }
 }
 
-impl Census {
-    /// Returns whether no process has run, ended or appeared since this census.
+impl TreeSnapshot {
+    /// Returns whether no process has run, ended or appeared since this snapshot.
     pub fn is_current(&self, supervisor: u32) -> Result<bool, Cause> {
         let now = Self::take(supervisor)?;
         Ok(now.unsealed.is_empty() && now.sealed == self.sealed && now.zombies.is_subset(&self.zombies))
     }
 
     fn take(supervisor: u32) -> Result<Self, Cause> {
-        let mut census = Self::default();
+        let mut snapshot = Self::default();
         let mut queue = unless_gone(children(supervisor))?.ok_or(Cause::Changing)?;
         while let Some((parent, pid)) = queue.pop() {
-            match unless_gone(census.add(parent, pid))? {
+            match unless_gone(snapshot.add(parent, pid))? {
                 Some(children) => queue.extend(children),
-                None => census.is_torn = true,
+                None => snapshot.is_torn = true,
             }
         }
-        Ok(census)
+        Ok(snapshot)
     }
 
     /// Counts a process, and returns its children if it is stopped.

@@ -218,7 +218,7 @@ fn a_missing_or_invalid_hook_is_a_permanent_error_that_names_its_annotation() {
         annotations.remove(key);
         annotations.extend(value.map(|value| (key, value)));
         let pod = json!({"metadata": {"annotations": annotations}, "spec": {"containers": [{"name": "db"}]}});
-        Hooks::of(&serde_json::from_value(pod).unwrap())
+        Hooks::from_pod(&serde_json::from_value(pod).unwrap())
     };
     assert!(hooks(hook::CONTAINER, None).is_ok() && hooks(hook::CONTAINER, Some("db")).is_ok());
     for (key, value) in [
@@ -227,7 +227,7 @@ fn a_missing_or_invalid_hook_is_a_permanent_error_that_names_its_annotation() {
         (hook::POST, None),
         (hook::CONTAINER, Some("web")),
     ] {
-        let error = hooks(key, value).unwrap_err().of("a/b");
+        let error = hooks(key, value).unwrap_err().for_pod("a/b");
         assert!(error.is_permanent() && error.to_string().contains(key), "{error}");
     }
 }

@@ -168,14 +168,14 @@ pub(super) fn serve(mut socket: &UnixStream) -> io::Result<()> {
     let request: Request = serde_json::from_str(&text)?;
     let result = Journal::open(&request.dir).and_then(|mut journal| {
         let start = Instant::now();
-        let held = Pause {
+        let paused = Pause {
             socket,
             request: &request,
             start,
         }
-        .hold(&mut journal);
+        .run(&mut journal);
         // A failure to resume takes precedence over a failure to pause.
-        journal.undo().and(held).map(|()| start.elapsed())
+        journal.undo().and(paused).map(|()| start.elapsed())
     });
     let reply = Reply::Ended(result);
     socket.write_all(&line(&reply)?).inspect_err(|_| {
@@ -194,7 +194,7 @@ struct Pause<'a> {
 
 impl Pause<'_> {
     /// Pauses the pod, waits for the agent, and verifies that the pod was still.
-    fn hold(&self, journal: &mut Journal<'_>) -> Result<(), Cause> {
+    fn run(&self, journal: &mut Journal<'_>) -> Result<(), Cause> {
         let tick = || {
             if self.is_released(POLL_INTERVAL)? {
                 return Err(Cause::Cancelled);
@@ -214,9 +214,9 @@ impl Pause<'_> {
             }
             Method::Stop(supervisor) => {
                 let record = |process| journal.record(&Undo::Continue(process));
-                let census = signals::stop(*supervisor, record, &tick)?;
+                let snapshot = signals::stop(*supervisor, record, &tick)?;
                 self.wait_for_agent()?;
-                census.is_current(*supervisor)?
+                snapshot.is_current(*supervisor)?
             }
             Method::Hook([pre, post]) => {
                 journal.record(&Undo::PostHook(post.clone()))?;

@@ -21,7 +21,7 @@ use skiff_volume::Access;
 use crate::{
     admit,
     failure::Cause,
-    model::{self, Ended, Image, Instance, RESIZE_PENDING, Sandbox, State, Step, View},
+    model::{self, Image, Instance, RESIZE_PENDING, Sandbox, State, Step, Termination, View},
     plan::{self, Plan},
     resize,
 };
@@ -127,23 +127,27 @@ fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestam
     let uid = pod::uid(pod);
     let id = |attempt| Some(model::container_id(uid, &container.name, attempt));
 
-    let waiting = |reason: &str, message: Option<String>| ContainerState {
+    let waiting_state = |reason: &str, message: Option<String>| ContainerState {
         waiting: Some(ContainerStateWaiting {
             reason: Some(reason.into()),
             message,
         }),
         ..ContainerState::default()
     };
-    let hold = match &instance.image {
-        Image::Failed { hold, .. } | Image::Pulling { hold: Some(hold), .. } => Some(hold),
+    let waiting = match &instance.image {
+        Image::Failed { waiting, .. }
+        | Image::Pulling {
+            waiting: Some(waiting),
+            ..
+        } => Some(waiting),
         _ => match &view.volumes {
-            Step::Failed(hold) if hold.reason != CREATING => Some(hold),
-            _ => instance.hold.as_ref(),
+            Step::Failed(waiting) if waiting.reason != CREATING => Some(waiting),
+            _ => instance.waiting.as_ref(),
         },
     };
     let begin = starting_reason(pod);
     let crash_loop = |seconds: u32| {
-        waiting(
+        waiting_state(
             "CrashLoopBackOff",
             Some(format!(
                 "back-off {} restarting failed container={} pod={}_{}({uid})",
@@ -159,7 +163,7 @@ fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestam
     let (state, container_id) = match &instance.state {
         // Source: Kubernetes, "Container Lifecycle Hooks": a container is not running until its hook has
         // finished.
-        State::Running { .. } if instance.hooking => (waiting(begin, None), id(instance.attempt)),
+        State::Running { .. } if instance.hooking => (waiting_state(begin, None), id(instance.attempt)),
         State::Running { started_at } | State::Stopping { started_at, .. } => (
             ContainerState {
                 running: Some(ContainerStateRunning {
@@ -174,11 +178,11 @@ fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestam
                 && view.failure.is_none()
                 && plan::restarts(pod, container, ended);
             let until = plan::backoff_end(instance, ended);
-            let text = if restarting && let Some(hold) = hold {
-                Some(waiting(&hold.reason, Some(hold.message.clone())))
+            let text = if restarting && let Some(waiting) = waiting {
+                Some(waiting_state(&waiting.reason, Some(waiting.message.clone())))
             } else if restarting && plan::is_pending(until, now) && plan::shown_until(ended) > now {
                 let failed = (ended.reason == START_ERROR).then(|| ended.message.clone());
-                failed.map(|message| waiting("RunContainerError", message))
+                failed.map(|message| waiting_state("RunContainerError", message))
             } else if restarting && plan::is_pending(until, now) {
                 Some(crash_loop(instance.backoff_s))
             } else {
@@ -206,11 +210,12 @@ fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestam
         }
         State::Waiting | State::Creating => {
             let previous = instance.attempt.checked_sub(1).and_then(id);
-            match hold {
-                Some(hold) if instance.state == State::Waiting => {
-                    (waiting(&hold.reason, Some(hold.message.clone())), previous)
-                }
-                _ => (waiting(begin, None), previous),
+            match waiting {
+                Some(waiting) if instance.state == State::Waiting => (
+                    waiting_state(&waiting.reason, Some(waiting.message.clone())),
+                    previous,
+                ),
+                _ => (waiting_state(begin, None), previous),
             }
         }
     };
@@ -285,7 +290,7 @@ fn is_ready(pod: &Pod, container: &Container, instance: &Instance) -> bool {
     instance.state.started_at().is_some() && instance.started && instance.ready
 }
 
-fn terminated(ended: &Ended) -> ContainerState {
+fn terminated(ended: &Termination) -> ContainerState {
     ContainerState {
         terminated: Some(ContainerStateTerminated {
             exit_code: ended.code,
@@ -542,7 +547,7 @@ fn resize_condition(
 ) -> Option<PodCondition> {
     let changing = containers.iter().filter_map(|(_, container)| {
         let instance = view.containers.get(&container.name)?;
-        resize::Change::of(pod, container, instance)
+        resize::Change::new(pod, container, instance)
             .any()
             .then_some(&instance.resize)
     });
@@ -554,7 +559,7 @@ fn resize_condition(
             let failed = std::iter::once(first)
                 .chain(changing)
                 .find_map(|step| match step {
-                    Step::Failed(hold) => Some((hold.reason.as_str(), &hold.message)),
+                    Step::Failed(waiting) => Some((waiting.reason.as_str(), &waiting.message)),
                     _ => None,
                 });
             (RESIZE_IN_PROGRESS, failed)

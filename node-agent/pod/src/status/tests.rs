@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::{
-    model::{Hold, Step},
+    model::{Step, WaitingReason},
     plan::plan,
 };
 
@@ -47,7 +47,7 @@ fn view(state: State) -> View {
 }
 
 fn exited(code: i32) -> State {
-    State::Exited(Ended {
+    State::Exited(Termination {
         code,
         signal: None,
         reason: if code == 0 { "Completed" } else { "Error" }.into(),
@@ -312,13 +312,13 @@ fn a_transition_keeps_its_time_until_the_next() {
 #[test]
 fn an_image_that_fails_shows_why() {
     let mut view = view(State::Waiting);
-    let hold = Hold {
+    let waiting = WaitingReason {
         reason: "ImagePullBackOff".into(),
         message: "m".into(),
         until: at(20),
     };
     view.containers.get_mut("a").expect("a").image = Image::Failed {
-        hold,
+        waiting,
         backoff_s: 10,
         backing_off: true,
     };
@@ -462,7 +462,7 @@ fn times_addresses_and_ends_are_reported_in_full() {
         status["containerStatuses"][0]["state"],
         json!({"running": {"startedAt": time(1)}})
     );
-    let killed = Ended {
+    let killed = Termination {
         signal: Some(9),
         message: Some("m".into()),
         ..exited(137).ended().expect("ended").clone()

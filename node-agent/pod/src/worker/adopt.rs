@@ -102,7 +102,7 @@ impl Worker {
             Sandbox::Ready(_) | Sandbox::Creating => Sandbox::Absent,
             // The supervisor died during adoption, which failed first and is retried when its delay ends. Its
             // containers are gone either way.
-            Sandbox::Failed(hold) => Sandbox::Failed(hold.clone()),
+            Sandbox::Failed(waiting) => Sandbox::Failed(waiting.clone()),
             Sandbox::Absent | Sandbox::Removing | Sandbox::Removed => return,
         };
         if !self.is_ending() {

@@ -12,11 +12,11 @@ use skiff_tasks::offload::in_place;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, debug, info, warn};
 
-use super::{Task, Worker, hold};
+use super::{Task, Worker, waiting_reason};
 use crate::{
     cgroup_update, container, lifecycle,
     message::Msg,
-    model::{self, Ended, FailedProbe, Image, MemoryCheck, Sandbox, State, Step},
+    model::{self, FailedProbe, Image, MemoryCheck, Sandbox, State, Step, Termination},
     plan, probe, restore, status,
 };
 
@@ -30,7 +30,7 @@ impl Worker {
         };
         match &instance.image {
             Image::Failed {
-                hold: error,
+                waiting: error,
                 backoff_s,
                 backing_off: false,
             } => {
@@ -43,9 +43,9 @@ impl Worker {
                 }
                 .to_string();
                 let backoff_s = *backoff_s;
-                let hold = hold(model::IMAGE_PULL_BACK_OFF, message, i64::from(backoff_s));
+                let waiting = waiting_reason(model::IMAGE_PULL_BACK_OFF, message, i64::from(backoff_s));
                 instance.image = Image::Failed {
-                    hold,
+                    waiting,
                     backoff_s,
                     backing_off: true,
                 };
@@ -58,15 +58,17 @@ impl Worker {
                 );
                 return;
             }
-            Image::Failed { hold, backoff_s, .. } => {
+            Image::Failed {
+                waiting, backoff_s, ..
+            } => {
                 instance.image = Image::Pulling {
-                    hold: Some(hold.clone()),
+                    waiting: Some(waiting.clone()),
                     backoff_s: *backoff_s,
                 };
             }
             _ => {
                 instance.image = Image::Pulling {
-                    hold: None,
+                    waiting: None,
                     backoff_s: 0,
                 }
             }
@@ -134,7 +136,7 @@ impl Worker {
         } else {
             MemoryCheck::Sampled
         };
-        instance.hold = None;
+        instance.waiting = None;
         instance.unhealthy = None;
         instance.again = false;
         instance.ready = false;
@@ -247,7 +249,7 @@ impl Worker {
         };
         match result {
             Ok(source) => {
-                debug!(container = name, "image is there");
+                debug!(container = name, "image is present");
                 instance.image = Image::Present;
                 self.tasks_mut(&name).source = Some(source);
             }
@@ -259,9 +261,9 @@ impl Worker {
                 let backoff_s = plan::next_delay_s(before);
                 let pulled = missing.reason == model::ERR_IMAGE_PULL;
                 let seconds = if pulled { 1 } else { i64::from(backoff_s) };
-                let hold = hold(missing.reason, missing.message, seconds);
+                let waiting = waiting_reason(missing.reason, missing.message, seconds);
                 instance.image = Image::Failed {
-                    hold,
+                    waiting,
                     backoff_s,
                     backing_off: !pulled,
                 };
@@ -273,7 +275,7 @@ impl Worker {
         &mut self,
         name: &str,
         attempt: u32,
-        result: Result<container::Started, container::StartError>,
+        result: Result<container::StartedInstance, container::StartError>,
     ) {
         let Some(container) = self.container(name) else {
             return;
@@ -302,7 +304,7 @@ impl Worker {
             tasks.end_instance();
         }
         match result {
-            Ok(container::Started { state, .. }) => {
+            Ok(container::StartedInstance { state, .. }) => {
                 let started_at = restore::timestamp(state.started_at);
                 instance.state = State::Running { started_at };
                 instance.ready = container.readiness_probe.is_none();
@@ -341,7 +343,7 @@ impl Worker {
                     }
                     _ => State::Waiting,
                 };
-                instance.hold = Some(hold(error.reason(), message.clone(), 5));
+                instance.waiting = Some(waiting_reason(error.reason(), message.clone(), 5));
                 if !was_ending {
                     let text = format!("Error: {message}");
                     self.event(Some(&container), Severity::Warning, "Failed", &text);
@@ -362,7 +364,7 @@ impl Worker {
             }
             Err(container::StartError::Start(error)) => {
                 let message = chain(&error);
-                let ended = Ended {
+                let ended = Termination {
                     code: 128,
                     signal: None,
                     reason: status::START_ERROR.into(),
@@ -443,8 +445,7 @@ impl Worker {
         let is_running = matches!(instance.state, State::Running { .. });
         let sender = self.sender.clone();
         let owned = name.to_owned();
-        let report =
-            Arc::new(move |verdict| sender.send(Msg::Probed(owned.clone(), attempt, verdict)).is_ok());
+        let report = Arc::new(move |result| sender.send(Msg::Probed(owned.clone(), attempt, result)).is_ok());
         let target = probe::Target {
             context: self.context.clone(),
             pod: self.pod.clone(),
@@ -474,7 +475,7 @@ impl Worker {
         }
     }
 
-    pub(super) fn probed(&mut self, name: &str, attempt: u32, verdict: probe::Verdict) {
+    pub(super) fn probed(&mut self, name: &str, attempt: u32, result: probe::ProbeResult) {
         let has_readiness_probe = self.tasks_mut(name).readiness.is_some();
         let container = self.container(name);
         let Some(instance) = self.view.containers.get_mut(name) else {
@@ -483,22 +484,22 @@ impl Worker {
         if instance.attempt != attempt {
             return;
         }
-        match verdict {
-            // A verdict may still be queued when its probe has been ended.
-            probe::Verdict::Ready(ready) if has_readiness_probe => instance.ready = ready,
-            probe::Verdict::Ready(_) => {}
+        match result {
+            // A result may still be queued when its probe has been ended.
+            probe::ProbeResult::Ready(ready) if has_readiness_probe => instance.ready = ready,
+            probe::ProbeResult::Ready(_) => {}
             _ if !matches!(instance.state, State::Running { .. }) => {}
-            probe::Verdict::Started => {
+            probe::ProbeResult::Started => {
                 instance.started = true;
                 self.probe(name, attempt);
             }
-            probe::Verdict::Failing { kind, grace_s } => {
+            probe::ProbeResult::Failing { kind, grace_s } => {
                 instance.unhealthy = Some(FailedProbe {
                     message: format!("Container {name} failed {kind} probe, will be restarted"),
                     grace_s,
                 });
             }
-            probe::Verdict::Unhealthy(message) => {
+            probe::ProbeResult::Unhealthy(message) => {
                 self.report_failure(container.as_ref(), "Unhealthy", &message);
             }
         }
@@ -524,7 +525,7 @@ impl Worker {
         let message = container.as_ref().and_then(|container| {
             in_place(|| restore::termination_message(&self.dirs, container, attempt, exit.code))
         });
-        let ended = Ended {
+        let ended = Termination {
             code: exit.code,
             signal: exit.signal,
             reason: restore::reason(exit, instance.memory_check).into(),

@@ -32,7 +32,7 @@ use crate::{
     instance_files,
     memory_limit::Limits,
     message::Msg,
-    model::{Hold, Sandbox, Step, View},
+    model::{Sandbox, Step, View, WaitingReason},
     plan::{self, Action, Plan},
     publish::{self, DesiredStatus},
     resize, restore, saved,
@@ -55,7 +55,7 @@ pub(crate) fn start(
         handle: Default::default(),
         probes: Default::default(),
         activity: Arc::default(),
-        rest: Arc::default(),
+        cooldown: Arc::default(),
     });
     let span = info_span!("pod", namespace = pod::namespace(&pod), name = pod::name(&pod));
     let publisher = span.in_scope(|| publish::start(Arc::clone(&context)));
@@ -281,7 +281,7 @@ impl Worker {
             }
             Msg::Gone => self.view.gone = true,
             Msg::Sandbox(Ok((handle, ip))) => {
-                debug!(?ip, "sandbox is there");
+                debug!(?ip, "sandbox is ready");
                 *self.shared.handle.write() = Some(handle);
                 self.view.sandbox = Sandbox::Ready(ip);
                 self.view.ip = ip;
@@ -298,7 +298,7 @@ impl Worker {
                     let text = format!("Failed to create pod sandbox: {message}");
                     self.event(None, Severity::Warning, "FailedCreatePodSandBox", &text);
                 }
-                self.view.sandbox = Sandbox::Failed(hold("ContainerCreating", message, 5));
+                self.view.sandbox = Sandbox::Failed(waiting_reason("ContainerCreating", message, 5));
                 // The notice of the supervisor's exit may have arrived before its handle.
                 if self
                     .shared
@@ -309,7 +309,7 @@ impl Worker {
                 }
             }
             Msg::Volumes(Ok(mounted)) => {
-                debug!("volumes are there");
+                debug!("volumes are ready");
                 self.mounted = Some(mounted);
                 self.view.volumes = Step::Ready;
                 let shared = Arc::clone(&self.shared);
@@ -322,10 +322,10 @@ impl Worker {
             Msg::Volumes(Err(failed)) => {
                 self.report_failure(None, "FailedMount", &failed.message);
                 self.view.volumes = Step::Failed(match failed.image_reason {
-                    None => hold(status::CREATING, failed.message, 2),
+                    None => waiting_reason(status::CREATING, failed.message, 2),
                     Some(reason) => {
                         self.volume_pull_backoff_s = plan::next_delay_s(self.volume_pull_backoff_s);
-                        hold(reason, failed.message, self.volume_pull_backoff_s.into())
+                        waiting_reason(reason, failed.message, self.volume_pull_backoff_s.into())
                     }
                 });
             }
@@ -339,7 +339,7 @@ impl Worker {
             Msg::SupervisorGone(pid)
                 if self.shared.supervisor().is_some_and(|handle| handle.pid() != pid) => {}
             Msg::SupervisorGone(_) => self.supervisor_gone(),
-            Msg::Probed(name, attempt, verdict) => self.probed(&name, attempt, verdict),
+            Msg::Probed(name, attempt, result) => self.probed(&name, attempt, result),
             Msg::MemorySampled(limits, excesses) => self.memory_sampled(&limits, &excesses),
             Msg::Evicted(failure) => {
                 // It replaces a failure that allows a grace period, but not the outcome of a pod that has
@@ -500,10 +500,10 @@ impl Worker {
     }
 }
 
-fn hold(reason: &str, message: String, seconds: i64) -> Hold {
+fn waiting_reason(reason: &str, message: String, seconds: i64) -> WaitingReason {
     let now = Timestamp::now();
     let until = now.checked_add(SignedDuration::from_secs(seconds)).unwrap_or(now);
-    Hold {
+    WaitingReason {
         reason: reason.into(),
         message,
         until,

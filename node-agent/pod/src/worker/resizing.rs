@@ -9,7 +9,7 @@ use skiff_protocol::events::Severity;
 use skiff_support::chain;
 use tracing::{info, warn};
 
-use super::{Worker, hold};
+use super::{Worker, waiting_reason};
 use crate::{
     allocation::Conflict,
     cgroup, cgroup_update,
@@ -50,7 +50,7 @@ impl Worker {
             self.context
                 .allocations
                 .withdraw_resize(skiff_pod_spec::pod::uid(&self.pod));
-            self.hold_resize(
+            self.mark_resize_pending(
                 &before,
                 "Infeasible",
                 "In-place resize of containers with swap is not supported.",
@@ -73,11 +73,11 @@ impl Worker {
             Conflict::Capacity { .. } => "Infeasible",
             Conflict::Resource { .. } | Conflict::HostPort => "Deferred",
         };
-        self.hold_resize(&before, reason, &conflict.to_string());
+        self.mark_resize_pending(&before, reason, &conflict.to_string());
     }
 
     /// Marks the resize as pending, so that the pod keeps the resources of `before`.
-    fn hold_resize(&mut self, before: &Pod, reason: &'static str, cause: &str) {
+    fn mark_resize_pending(&mut self, before: &Pod, reason: &'static str, cause: &str) {
         let pending = PendingResize {
             reason,
             message: cause.to_owned(),
@@ -146,7 +146,7 @@ impl Worker {
             }
             Err(error) => {
                 let message = chain(&error);
-                instance.resize = Step::Failed(hold("Error", message.clone(), RETRY_SECONDS));
+                instance.resize = Step::Failed(waiting_reason("Error", message.clone(), RETRY_SECONDS));
                 if !self.is_ending() {
                     warn!(container = name, message, "failed to resize a container");
                     self.event(container.as_ref(), Severity::Warning, "ResizeError", FAILED);
@@ -191,7 +191,7 @@ impl Worker {
                     warn!(message, "failed to resize a pod");
                     self.event(None, Severity::Warning, "ResizeError", FAILED);
                 }
-                self.view.resize = Step::Failed(hold("Error", message, RETRY_SECONDS));
+                self.view.resize = Step::Failed(waiting_reason("Error", message, RETRY_SECONDS));
             }
         }
     }

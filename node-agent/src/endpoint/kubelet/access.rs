@@ -112,7 +112,7 @@ impl Access {
             .header(header::CONTENT_TYPE, "application/json")
             .body(body.to_string().into_bytes());
         let ask = async {
-            let _turn = self.reviews.acquire(tenant).await;
+            let _permit = self.reviews.acquire(tenant).await;
             self.client
                 .request(request.map_err(kube::Error::HttpError)?)
                 .await

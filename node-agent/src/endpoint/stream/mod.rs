@@ -136,22 +136,22 @@ impl Node for Streams {
         previous: bool,
     ) -> Result<LogFiles, NodeError> {
         if let (Some(logs), Some(system)) = (&self.system_logs, self.pods.find_system(ns, pod)) {
-            return logs.of(system, previous);
+            return logs.files(system, previous);
         }
         let shared = self.pod(ns, pod)?;
         let instance = find(&shared, pod, container)?;
         let object = shared.pod();
         let dirs = self.pods.config().dirs.pod(&object);
         let path = |attempt| dirs.log(container, attempt);
-        let waiting = || {
-            let hold = match &instance.image {
-                model::Image::Failed { hold, .. } => Some(hold),
-                model::Image::Pulling { hold, .. } => hold.as_ref(),
-                _ => instance.hold.as_ref(),
+        let not_started = || {
+            let waiting = match &instance.image {
+                model::Image::Failed { waiting, .. } => Some(waiting),
+                model::Image::Pulling { waiting, .. } => waiting.as_ref(),
+                _ => instance.waiting.as_ref(),
             };
-            let reason = match hold {
-                Some(hold) if hold.is_image_pull() => "trying and failing to pull image",
-                Some(hold) => &hold.reason,
+            let reason = match waiting {
+                Some(waiting) if waiting.is_image_pull() => "trying and failing to pull image",
+                Some(waiting) => &waiting.reason,
                 None => skiff_pod::starting_reason(&object),
             };
             let text = format!("container \"{container}\" in pod \"{pod}\" is waiting to start: {reason}");
@@ -181,10 +181,10 @@ impl Node for Streams {
             match old {
                 Some(old) if !running => file = old,
                 _ if running => {}
-                _ => return Err(waiting()),
+                _ => return Err(not_started()),
             }
         } else if instance.state == State::Waiting {
-            return Err(waiting());
+            return Err(not_started());
         }
         Ok(LogFiles {
             path: file,

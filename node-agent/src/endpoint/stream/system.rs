@@ -42,7 +42,7 @@ const MODULES: [(&str, Part); 18] = [
 ];
 
 impl SystemLogs {
-    pub(super) fn of(&self, pod: SystemPod, previous: bool) -> Result<LogFiles, NodeError> {
+    pub(super) fn files(&self, pod: SystemPod, previous: bool) -> Result<LogFiles, NodeError> {
         let part = pod.part;
         if previous {
             let why = format!(

@@ -88,7 +88,7 @@ pub(super) fn warnings(
     data_dir: &Path,
 ) -> Vec<(&'static str, String)> {
     let warning = |file: &HostFile| {
-        let location = Location::of(file)?;
+        let location = Location::resolve(file)?;
         if let Some(closed) = closed_folder(&location.whole()) {
             let message = format!(
                 "Container {} lacks its subPath of volume {:?}, because the node cannot {closed}",
@@ -97,7 +97,7 @@ pub(super) fn warnings(
             return Some(("HostPathNotReadable", message));
         }
         let (path, denial) = inspect(accessor, file, location)?;
-        let places = Places::of_host(data_dir);
+        let places = Places::read(data_dir);
         let place = match denial {
             Denial::Create => places.classify_as(&path, true),
             _ => places.classify(&path),
@@ -135,7 +135,7 @@ struct Location {
 
 impl Location {
     /// Resolves a file. A path that cannot be resolved has no result, because mounting it reports the error.
-    fn of(file: &HostFile) -> Option<Self> {
+    fn resolve(file: &HostFile) -> Option<Self> {
         let top = file.top.canonicalize().ok()?;
         let named: PathBuf = top.join(&file.sub_path).components().collect();
         let (above, found) = named
@@ -209,8 +209,8 @@ fn decide(accessor: &Accessor<'_>, file: Permissions, wanted: u32, is_claim: boo
     let is_in_group = file
         .group
         .is_some_and(|group| user.gid == group || user.groups.contains(&group));
-    let of_class = if is_in_group { file.mode >> 3 } else { file.mode };
-    let is_granted = grants(of_class) || grants(file.listed);
+    let class_bits = if is_in_group { file.mode >> 3 } else { file.mode };
+    let is_granted = grants(class_bits) || grants(file.listed);
     let writes = wanted & WRITE != 0;
     // Only a pod's own hostPath gets the groups of the node's user. See `host_groups`.
     let lacks_groups = is_claim && grants(file.mode >> 3);

@@ -53,7 +53,7 @@ pub(super) struct Places {
 
 impl Places {
     /// Reads the accounts of the host. Blocks.
-    pub(super) fn of_host(data_dir: &Path) -> Self {
+    pub(super) fn read(data_dir: &Path) -> Self {
         let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
         let homes = fs::read("/etc/passwd").ok().map(|accounts| {
             let accounts = String::from_utf8_lossy(&accounts);
@@ -86,8 +86,8 @@ impl Places {
         }
         let is_in_own_home = self.own_home.as_deref().is_some_and(is_in);
         let is_in_data_dir = path.starts_with(&self.data_dir);
-        let is_of_others = homes().any(is_in) || SYSTEM_TREES.iter().any(|tree| path.starts_with(tree));
-        if is_of_others && !is_in_own_home && !is_in_data_dir {
+        let belongs_to_others = homes().any(is_in) || SYSTEM_TREES.iter().any(|tree| path.starts_with(tree));
+        if belongs_to_others && !is_in_own_home && !is_in_data_dir {
             return Place::System;
         }
         // Hidden folders, such as `.ssh`, hold the settings of other programs.

@@ -215,7 +215,7 @@ fn a_sub_path_is_resolved_and_never_leads_out_of_its_volume() {
             is_writable: true,
             is_claim: true,
         };
-        inspect(&accessor, &file, Location::of(&file)?).map(|(path, _)| path)
+        inspect(&accessor, &file, Location::resolve(&file)?).map(|(path, _)| path)
     };
     // Only UID 0 stands for the node's user.
     let is_own = fs::metadata(&top).unwrap().uid() == 0;
