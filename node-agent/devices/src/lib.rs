@@ -151,6 +151,7 @@ impl Devices {
         }
     }
 
+    #[tracing::instrument(name = "cdi", skip_all)]
     async fn follow_cdi(self, mut watch: Option<skiff_plugins::DirWatch>) {
         loop {
             self.save_or_warn().await;

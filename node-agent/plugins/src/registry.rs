@@ -99,6 +99,7 @@ struct Registry {
 }
 
 /// Follows the registry, from the moment that a pod first mounts the kubelet's directory. Never returns.
+#[tracing::instrument(name = "plugin_registry", skip_all)]
 pub async fn run(paths: HostPaths, handlers: Vec<Arc<dyn Handler>>) {
     paths.kubelet_used().cancelled().await;
     let dir = paths.kubelet().join("plugins_registry");
@@ -166,6 +167,7 @@ fn scan(root: PathBuf) -> (BTreeMap<PathBuf, SocketId>, DirWatch) {
 }
 
 impl Registry {
+    #[tracing::instrument(name = "plugin", skip_all, fields(socket = ?client.socket()))]
     async fn keep_registered(&self, client: &Client, gone: &CancellationToken) {
         let mut backoff = RETRY;
         let mut logged = String::new();
@@ -180,7 +182,7 @@ impl Registry {
                 Err(error) => {
                     let error = chain(&error);
                     if error != logged {
-                        warn!(socket = ?client.socket(), error, "failed to register a plugin");
+                        warn!(error, "failed to register a plugin");
                         logged = error;
                     }
                     gone.run_until_cancelled(tokio::time::sleep(backoff.next_delay()))

@@ -16,7 +16,7 @@ use skiff_support::Backoff;
 use skiff_support::chain;
 use skiff_tasks::offload::blocking;
 use skiff_volume::{self as volume, entries};
-use tracing::{debug, warn};
+use tracing::{Instrument as _, debug, info_span, warn};
 
 use crate::{context::Context, supervisors};
 
@@ -108,14 +108,16 @@ impl Leftovers {
     pub fn remove(&mut self, context: &Arc<Context>, is_gone: impl Fn(&str) -> bool) {
         for (uid, files) in self.0.extract_if(.., |uid, _| is_gone(uid)) {
             let context = Arc::clone(context);
-            tokio::spawn(async move { retry(&context, None, || files.remove(&context, &uid)).await });
+            let span = info_span!("cleanup", uid);
+            let task = async move { retry(&context, None, || files.remove(&context, &uid)).await };
+            tokio::spawn(task.instrument(span));
         }
     }
 }
 
 impl PodFiles {
     async fn remove(&self, context: &Context, uid: &str) -> Result<(), volume::Error> {
-        debug!(uid, files = ?self, "remove the files of a deleted pod");
+        debug!(files = ?self, "remove the files of a deleted pod");
         if let Some(dir) = self.run.clone() {
             let stopped = blocking(move || supervisors::stop(&dir));
             stopped.await.map_err(volume::Error::Remove)?;

@@ -100,6 +100,7 @@ async fn answer(stream: &mut UnixStream, answer: Answer) -> io::Result<()> {
 
 impl Server {
     /// Gives the client a new namespace, and keeps it attached until the client's process exits.
+    #[tracing::instrument(name = "host_command", skip_all)]
     async fn serve(&self, stream: &mut UnixStream) -> Result<()> {
         let pid = peer_pid(stream)?;
         let process = watch_process(pid)?;
@@ -130,6 +131,7 @@ impl Server {
     }
 
     /// Keeps the namespace of a command that an earlier agent has served attached, until the command exits.
+    #[tracing::instrument(name = "host_command", skip_all, fields(pid = record.pid))]
     async fn adopt(self: Arc<Self>, record: CommandRecord) {
         let _permit = self.commands.try_acquire();
         // The PID is watched first, so that the check of the record also vouches for the pidfd. A command

@@ -74,6 +74,7 @@ impl Demand {
 
 /// Keeps `demand` current, and writes the events of `problems`. The demand stays unchanged while the API is
 /// down.
+#[tracing::instrument(name = "port_demand", skip_all)]
 pub(super) async fn follow(config: Arc<SwitchConfig>, demand: watch::Sender<Demand>, problems: Problems) {
     let mut backoff = Backoff::new(FIRST_RETRY_DELAY, MAX_RETRY_DELAY);
     loop {

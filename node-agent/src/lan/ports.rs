@@ -53,6 +53,7 @@ pub(super) struct Publisher {
 impl Publisher {
     /// Publishes the ports, and puts the proxy into `slot` once it is needed. Returns only if it cannot
     /// start.
+    #[tracing::instrument(name = "machine_ports", skip_all)]
     pub async fn run(
         mut self,
         slot: &OnceLock<Arc<Proxy>>,

@@ -297,6 +297,7 @@ impl Switch {
 
     /// Answers one client at a time. No client can stall the switch: nothing is read, and the answer fits
     /// into the socket's buffer.
+    #[tracing::instrument(name = "switch", skip_all)]
     async fn serve(&mut self, listener: UnixListener, load: Load<'_>) -> Result<Infallible> {
         let mut polls = tokio::time::interval(RESOLVER_POLL);
         polls.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -27,6 +27,7 @@ use tracing::warn;
 use super::{Reporter, status};
 
 /// Ends after one request on a node that has no such fields.
+#[tracing::instrument(skip_all)]
 pub(super) async fn take_over_fields(reporter: Arc<Reporter>) {
     // The Node exists once the watch has seen it. The watched copy has no managed fields.
     let _ = reporter.node.object.subscribe().wait_for(Option::is_some).await;

@@ -25,6 +25,7 @@ const MEASURED_RESOURCES: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "po
 
 /// Keeps the extended resources in `status.capacity` and `status.allocatable`, and emits an event for each
 /// new problem with a device.
+#[tracing::instrument(name = "extended_resources", skip_all)]
 pub(super) async fn keep_up_to_date(context: Arc<NodeContext>, devices: Devices) {
     let api: Api<Node> = Api::all(context.client.clone());
     let mut nodes = context.object.subscribe();

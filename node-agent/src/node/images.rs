@@ -51,6 +51,7 @@ pub(crate) struct ImageCollector {
 
 impl ImageCollector {
     /// Checks the disk periodically.
+    #[tracing::instrument(name = "image_gc", skip_all)]
     pub async fn run(self) {
         loop {
             tokio::time::sleep(PERIOD).await;

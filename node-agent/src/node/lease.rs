@@ -26,6 +26,7 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Renews the lease of the node `name`, and calls `on_tick` before each attempt. The renewals pause while the
 /// runtime `agent` hangs, because the node then runs no new pod and must not stay Ready.
+#[tracing::instrument(name = "lease", skip_all)]
 pub(super) async fn keep(client: Client, name: String, agent: Handle, on_tick: impl Fn()) {
     let ping_agent = || (agent.spawn(async {}), Instant::now());
     let (mut ping, mut pinged_at) = ping_agent();

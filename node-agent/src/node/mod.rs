@@ -87,6 +87,7 @@ impl Reporter {
 }
 
 /// Keeps [`NodeContext::object`] up to date, and reports cordoning.
+#[tracing::instrument(name = "node_watch", skip_all)]
 async fn watch_node(reporter: Arc<Reporter>) {
     let api: Api<Node> = Api::all(reporter.node.client.clone());
     let config = watcher::Config::default().fields(&format!("metadata.name={}", reporter.node.name));
@@ -104,6 +105,7 @@ async fn watch_node(reporter: Arc<Reporter>) {
     }
 }
 
+#[tracing::instrument(name = "node_status", skip_all)]
 async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkStatus>) {
     let api: Api<Node> = Api::all(reporter.node.client.clone());
     let mut backoff = retry::backoff(Duration::from_secs(5));

@@ -15,6 +15,7 @@ use tracing::info;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns when no pod runs any more. New pods stay pending. The service manager bounds the total time.
+#[tracing::instrument(name = "shutdown", skip_all)]
 pub(crate) async fn run(node: &NodeContext, pods: &Pods) {
     info!("the host is shutting down; terminating pods");
     pods.begin_shutdown();

@@ -164,6 +164,7 @@ impl Runtimes {
     }
 }
 
+#[tracing::instrument(name = "drain", skip_all)]
 async fn hand_over_and_drain(path: &DataPath, listener: UnixListener, drain_timeout: Duration) {
     let pid = std::process::id();
     let successor = timeout(TAKEOVER_TIMEOUT, loaded_successor(listener))

@@ -47,6 +47,7 @@ impl Predecessor {
     }
 
     /// Begins to serve when no part is [loading](succession::loading) any more, or the predecessor is gone.
+    #[tracing::instrument(name = "takeover", skip_all)]
     pub async fn replace(self) {
         // A failure closes the connection, and the predecessor then stops at its own timeout.
         if let Ok(mut connection) = UnixStream::from_std(self.0) {

@@ -134,6 +134,7 @@ impl Connection {
 }
 
 /// Serves `kubelet.sock`, from the moment that a pod first mounts the kubelet's directory.
+#[tracing::instrument(name = "kubelet_socket", skip_all)]
 pub(crate) async fn serve(devices: Devices) {
     devices.0.paths.kubelet_used().cancelled().await;
     let dir = devices.0.paths.kubelet().join("device-plugins");
@@ -267,6 +268,7 @@ impl Devices {
         Ok(())
     }
 
+    #[tracing::instrument(name = "device_plugin", skip_all, fields(%resource))]
     async fn follow(self, resource: String, connection: Arc<Connection>, origin: Origin) {
         let mut backoff = RETRY;
         while let Some(outcome) = connection
@@ -276,7 +278,6 @@ impl Devices {
         {
             if backoff.failures() == 0 {
                 warn!(
-                    resource,
                     error = outcome.err().map(|error| chain(&error)),
                     "lost a device plugin"
                 );

@@ -215,6 +215,7 @@ impl Target {
 
     /// Keeps the pod paused until `resume`. Runs as a task of its own, so that the locks last until the pod
     /// runs again.
+    #[tracing::instrument(name = "pause", skip_all, fields(pod = self.name))]
     async fn pause(
         self,
         locks: PauseLocks,
@@ -236,7 +237,7 @@ impl Target {
         let start = Instant::now();
         let result = Watchdog::launch()?.run(&request, paused, until).await;
         if let Some(output) = result.as_ref().err().and_then(Cause::hook_output) {
-            warn!(pod = self.name, output, "quiesce hook failed");
+            warn!(output, "quiesce hook failed");
         }
         // The failure also becomes an event, because the caller may have stopped listening.
         if let Err(cause @ Cause::NotResumed(_)) = &result {

@@ -57,7 +57,7 @@ pub(crate) fn start(
         activity: Arc::default(),
         cooldown: Arc::default(),
     });
-    let span = info_span!("pod", namespace = pod::namespace(&pod), name = pod::name(&pod));
+    let span = info_span!(parent: None, "pod", namespace = pod::namespace(&pod), name = pod::name(&pod));
     let publisher = span.in_scope(|| publish::start(Arc::clone(&context)));
     let worker = Worker {
         dirs: context.config.dirs.pod(&pod),

@@ -45,6 +45,7 @@ struct Server {
 }
 
 /// Serves until the future is dropped.
+#[tracing::instrument(name = "kubelet_endpoint", skip_all)]
 pub(super) async fn run(listener: TcpListener, node: Arc<NodeContext>, streams: Arc<Streams>) {
     let server = Arc::new(Server {
         access: Access::new(node.client.clone(), node.name.clone()),
