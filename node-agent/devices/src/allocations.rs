@@ -99,7 +99,7 @@ impl Allocations {
     }
 
     /// Returns all allocations, each with its pod's UID.
-    pub fn allocations(&self) -> impl Iterator<Item = (&str, &Allocation)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &Allocation)> {
         self.pods
             .iter()
             .flat_map(|(uid, all)| all.iter().map(move |allocation| (uid.as_str(), allocation)))

@@ -39,7 +39,7 @@ impl AdmissionQueue {
         self.0.is_empty()
     }
 
-    /// Removes the first pod if `decide` has a decision for it.
+    /// Removes the first pod if `decide` returns a decision for it.
     pub fn pop<T>(&mut self, decide: impl FnOnce(&Pod, &Lookup) -> Option<T>) -> Option<(Pod, T)> {
         let (pod, lookup) = self.0.front()?;
         let decision = decide(pod, lookup)?;
