@@ -474,7 +474,7 @@ mod tests {
                 let bounding = spec["process"]["capabilities"]["bounding"]
                     .as_array()
                     .expect("set");
-                assert_eq!(bounding.len(), ALL_CAPABILITIES.len());
+                assert_eq!(bounding.len(), caps::all().len());
             },
         );
     }
