@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn devices_are_found_in_folders_too_and_nothing_else() {
-        let found = of_host();
+        let found = all_on_host();
         assert!(
             found
                 .iter()
