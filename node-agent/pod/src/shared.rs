@@ -115,13 +115,12 @@ mod tests {
             ..model::View::default()
         };
         let shared = Arc::new(PodState {
-            pod: RwLock::default(),
-            view: RwLock::new(view),
+            pod: watch::Sender::default(),
+            view: watch::Sender::new(view),
             handle: RwLock::default(),
             probes: Default::default(),
             activity: Arc::default(),
             cooldown: Arc::default(),
-            changed: watch::Sender::new(0),
         });
         let stopped = |attempt| Arc::clone(&shared).stopped("c".into(), attempt).now_or_never();
         assert_eq!([stopped(0), stopped(1)], [Some(()), None]);
