@@ -263,6 +263,34 @@ fn a_restore_has_every_attribute_and_an_unchanged_tree_adds_nothing() {
 }
 
 #[test]
+fn files_that_differ_only_in_inode_and_content_are_read_again_when_they_swap_places() {
+    let f = Fixture::new();
+    let ctime = |dir: &str| {
+        let stat = f.path(dir).join("file").metadata().unwrap();
+        (stat.ctime(), stat.ctime_nsec())
+    };
+    // Two files have the same change time if they are written within one tick of the clock.
+    let has_same_ctimes = (0..1000).any(|_| {
+        for dir in ["a", "b"] {
+            skiff_sys::tree::remove(f.path(dir)).unwrap();
+            fs::create_dir(f.path(dir)).unwrap();
+        }
+        for dir in ["a", "b"] {
+            fs::write(f.path(dir).join("file"), dir).unwrap();
+        }
+        ctime("a") == ctime("b")
+    });
+    assert!(has_same_ctimes);
+    f.save(&f.engine("v"), 1).unwrap();
+    for (from, to) in [("a", "c"), ("b", "a"), ("c", "b")] {
+        fs::rename(f.path(from), f.path(to)).unwrap();
+    }
+    f.save(&f.engine("v"), 2).unwrap();
+    let restored = f.restore("v", None).unwrap();
+    assert_eq!(fs::read(restored.path().join("a/file")).unwrap(), b"b");
+}
+
+#[test]
 fn a_new_claim_of_the_same_name_neither_expires_nor_shadows_the_earlier_backups() {
     let mut f = Fixture::new();
     for (volume, at) in [
