@@ -11,7 +11,7 @@ use crate::{
 /// permit: a signed URL, or an empty string for a directory.
 pub const ACCESS_PATH: &str = "/skiff/v1/volume-backups/access";
 /// The path to which a node posts an [`AccessRequest`], to learn the names of the repositories that the
-/// volume's namespace may use. Servers up to release 0.4.0 lack it.
+/// volume's namespace may use.
 pub const REPOSITORIES_PATH: &str = "/skiff/v1/volume-backups/repositories";
 /// The path that serves a [`crate::catalog::Listing`]. The parameters `repository`, `namespace` and `claim`
 /// narrow it.
@@ -28,13 +28,12 @@ pub struct AccessRequest {
     pub is_backup: bool,
     /// The repository in which to read the claim's own backups; that of the volume's order or settings if
     /// `None`.
-    #[serde(default)]
     pub repository: Option<String>,
     /// [`Grant::scope`], and the operation to permit.
     pub operation: Option<(String, Operation)>,
     /// The `Content-MD5` of an upload.
     pub checksum: Option<String>,
-    /// Whether the agent obeys [`Grant::owner`]. Agents up to release 0.5.0 do not.
+    /// Whether the agent obeys [`Grant::owner`]. Agents of release 0.5.0 do not.
     #[serde(default)]
     pub checks_owner: bool,
 }
@@ -46,9 +45,7 @@ pub struct Grant {
     /// An identifier that changes with the owner and the location, so that no job continues in another
     /// repository.
     pub scope: String,
-    /// The name of the repository. A server of release 0.4.0 names none, and grants only that of the volume's
-    /// settings.
-    #[serde(default)]
+    /// The name of the repository.
     pub repository: Option<String>,
     /// The base of the repository.
     pub location: Location,
@@ -56,7 +53,7 @@ pub struct Grant {
     pub marker: Marker,
     /// The namespace of the claim.
     pub namespace: String,
-    /// Decides which of the backups belong to that namespace. Servers up to release 0.5.0 name no owner, and
+    /// Decides which of the backups belong to that namespace. Servers of release 0.5.0 name no owner, and
     /// grant them all.
     #[serde(default)]
     pub owner: Option<Owner>,
@@ -69,7 +66,6 @@ pub struct Grant {
     /// The volume's capacity.
     pub capacity: String,
     /// The settings of the claim and the volume that a backup records.
-    #[serde(default)]
     pub shape: Shape,
     /// Whether the fill replaces lost data, so that only a backup of this same volume is acceptable.
     pub is_recovery: bool,

@@ -567,15 +567,6 @@ fn switch(status: &mut Status) {
 }
 
 fn change_owner(status: &mut Status, to: String, id: Id, cause: Cause) {
-    // Only an owner inspects the backups, and one of release 0.4.0 lets its pods wait for that only in a
-    // survey.
-    let mut found = status
-        .owner_report()
-        .into_iter()
-        .flat_map(|report| report.copies.iter().flatten());
-    if status.awaits_survey() || found.any(|copy| copy.kind == CopyKind::Backup) {
-        status.placement.survey = Some(id);
-    }
     retire_standbys(status, |standby| standby.node == to);
     let node = std::mem::replace(&mut status.owner, to);
     if node != status.owner {

@@ -1,4 +1,4 @@
-//! Code that exists only for the agents of release 0.3.0, which store and report no lineage.
+//! Reads the reports and copies that agents of release 0.3.0 have left, which have no lineage.
 
 use skiff_protocol::volume::{Content, CopyKind, HeldCopy, Lineage, Provenance, Standby, Status};
 
@@ -27,8 +27,8 @@ pub(crate) fn is_old_standby(candidate: &Candidate) -> bool {
     candidate.kind == CopyKind::Standby && candidate.lineage.is_unrecorded()
 }
 
-/// Whether two candidates are a backup and an [old standby copy](is_old_standby). The agent has stored no
-/// lineage with that copy, even if the owner and its backups have one, so the two are compared by time.
+/// Whether two candidates are a backup and an [old standby copy](is_old_standby). No lineage was stored
+/// with that copy, even if the owner and its backups have one, so the two are compared by time.
 pub(crate) fn are_compared_by_time(one: &Candidate, other: &Candidate) -> bool {
     let is_pair =
         |standby: &Candidate, backup: &Candidate| is_old_standby(standby) && backup.kind == CopyKind::Backup;

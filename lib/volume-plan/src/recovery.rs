@@ -12,9 +12,6 @@ pub enum Plan<'a> {
     Nothing,
     /// The request starts an unfinished restore again.
     Resume(Action),
-    /// The owner has not reported its copies. The request restores the latest backup only if the volume is
-    /// missing.
-    KeepOrRestore(Action),
     /// The request makes this copy the volume.
     Use(&'a Candidate, Action),
 }
@@ -46,9 +43,6 @@ pub fn plan<'a>(
     let chosen = match (from, inventory.verdict().remedy) {
         (Some(name), _) => inventory.find(name).ok_or(Refusal::NoSuchCopy)?,
         (None, _) if status.placement.fill.is_some() => return Ok(Plan::Resume(Action::Recover { node })),
-        (None, Remedy::None) if is_unreported && inventory.backups().any(|it| it.namesake().is_none()) => {
-            return Ok(Plan::KeepOrRestore(Action::Recover { node }));
-        }
         (None, Remedy::None) if !is_unreported => return Ok(Plan::Nothing),
         (None, Remedy::Recover(newest)) => newest,
         (None, _) => return Err(Refusal::OtherRemedy),

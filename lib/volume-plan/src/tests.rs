@@ -86,6 +86,34 @@ fn a_retired_standby_copy_is_deleted_only_if_the_volume_had_all_its_writes() {
 }
 
 #[test]
+fn an_old_standby_copy_stays_until_the_owner_has_reported_its_volume() {
+    let [old_volume, old_copy] =
+        [Lineage::of_old_volume(), Lineage::of_old_copy(Default::default())].map(String::from);
+    for (has_reported, expected) in [(false, None), (true, Some(Change::Discard(STANDBY)))] {
+        let mut status = status(&old_volume, &old_copy);
+        if !has_reported {
+            status.reports.insert("a".into(), Report::default());
+        }
+        status.placement.retired.push(Retired {
+            id: STANDBY,
+            node: "b".into(),
+            cause: Cause::Unneeded,
+        });
+        let disk = Disk {
+            copies: status.reports["b"].copies.clone().unwrap(),
+            ..Disk::default()
+        };
+        let view = View {
+            node: "b",
+            status: &status,
+            disk: &disk,
+            is_deleted: false,
+        };
+        assert_eq!(view.change(), expected);
+    }
+}
+
+#[test]
 fn an_unassigned_copy_is_retired_only_if_it_can_be_compared_with_a_reported_volume() {
     let [old_volume, old_copy] =
         [Lineage::of_old_volume(), Lineage::of_old_copy(Default::default())].map(String::from);

@@ -108,8 +108,6 @@ pub enum Error {
     Silent,
     #[error("its backups could not be listed within {LISTING_TIMEOUT:?}")]
     Slow,
-    #[error("a server of an earlier release gives no access to it")]
-    OldServer,
     #[error("{message}")]
     Failed { message: String, is_permanent: bool },
 }
@@ -141,8 +139,7 @@ pub async fn repositories(subject: Subject<'_>) -> Result<Vec<String>, Error> {
         checks_owner: true,
     };
     let mut names = match post(subject.node, REPOSITORIES_PATH, &request).await {
-        // A server of an earlier release lacks the path. It and any other server explain a refusal at the
-        // next request.
+        // The server repeats a refusal for the volume's own repository, whose inspection then reports it.
         Err(Error::Failed { .. }) => Vec::new(),
         names => names?,
     };
@@ -157,23 +154,11 @@ pub async fn repositories(subject: Subject<'_>) -> Result<Vec<String>, Error> {
 /// # Errors
 /// Fails if the repository cannot be read. Before a backup, also fails if that would have to wait for a lock.
 pub async fn inspect(subject: Subject<'_>, inspected: Inspected) -> Result<Backups, Error> {
-    let of_settings = subject.status.placement.settings.backup_repository.as_ref();
-    let is_other = matches!(&inspected, Inspected::Named(name) if Some(name) != of_settings);
-    let is_awaited = matches!(inspected, Inspected::Named(_));
+    let (contact_timeout, listing_timeout) = match inspected {
+        Inspected::Named(_) => (CONTACT_TIMEOUT, LISTING_TIMEOUT),
+        Inspected::BeforeBackup => (STALL_TIMEOUT, STALL_TIMEOUT),
+    };
     let mut worker = Worker::start(subject, Task::Inspect(inspected), Path::new("/"), None).await?;
-    if is_other && worker.job.grant.repository.is_none() {
-        return Err(Error::OldServer);
-    }
-    let contact_timeout = if is_awaited {
-        CONTACT_TIMEOUT
-    } else {
-        STALL_TIMEOUT
-    };
-    let listing_timeout = if is_awaited {
-        LISTING_TIMEOUT
-    } else {
-        STALL_TIMEOUT
-    };
     let contact = timeout(contact_timeout, worker.result::<()>(&|_, _| ())).await;
     contact.map_err(|_| Error::Silent)??;
     let listed = timeout(listing_timeout, worker.result(&|_, _| ())).await;

@@ -1,4 +1,4 @@
-//! Code that exists only for the transfers of release 0.3.0, whose offers have no lineage.
+//! Reads the incoming copies that release 0.3.0 has left, whose labels have no lineage.
 
 use skiff_protocol::volume::Lineage;
 

@@ -173,8 +173,7 @@ async fn publish(
     let kept = annotation(known.as_deref()).filter(|_| failure.is_some());
     let value = join_words(kept.map_or("", String::as_str), names.chain(described));
     if annotation(known.as_deref()) != value.as_ref() {
-        // The patch also sets `NODE_LINEAGE`, because a restored Node may be from before this agent was
-        // upgraded.
+        // A leader of release 0.5.0 needs `NODE_LINEAGE`, which a Node from an old backup lacks.
         let version = known.and_then(|node| node.resource_version());
         let patch = Patch::Merge(
             json!({"metadata": {"resourceVersion": version, "annotations": {INVENTORY: value, NODE_LINEAGE: "1"}}}),

@@ -25,7 +25,7 @@ pub(crate) struct Offer {
     pub epoch: u64,
     /// The time of the data, if this pass completes the copy.
     pub time: Option<jiff::Timestamp>,
-    /// The lineage of the data, if this pass completes the copy. Release 0.3.0 sends none.
+    /// The lineage of the data, if this pass completes the copy.
     pub lineage: Option<Lineage>,
 }
 

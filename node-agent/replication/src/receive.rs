@@ -16,7 +16,6 @@ use tracing::{Instrument as _, debug, info_span};
 use crate::{
     context::{CancelOnDrop, Context, unblock},
     disk::Copies,
-    earlier_releases,
     error::Error,
     offer::{self, Offer},
     stream::{Reader, Writer},
@@ -52,12 +51,7 @@ async fn judge(context: &Context, from: &str, offer: &Offer) -> Result<Option<(C
         disk: &disk,
         is_deleted: false,
     };
-    let lineage = offer.label().map(|label| {
-        label
-            .lineage
-            .unwrap_or_else(earlier_releases::lineage_of_sent_volume)
-    });
-    let kind = match view.accept(from, offer.epoch, offer.id, lineage.as_ref())? {
+    let kind = match view.accept(from, offer.epoch, offer.id, offer.lineage.as_ref())? {
         Acceptance::Incoming => CopyKind::Incoming,
         Acceptance::Standby => CopyKind::Standby,
         Acceptance::Complete => return Ok(None),
@@ -69,8 +63,10 @@ async fn judge(context: &Context, from: &str, offer: &Offer) -> Result<Option<(C
 /// node requests with its own rights.
 fn parse(request: &Request<Incoming>) -> Option<Offer> {
     let offer: Offer = serde_json::from_slice(request.headers().get(offer::HEADER)?.as_bytes()).ok()?;
-    (request.uri().path() == offer::PATH && skiff_volume::local::check_name(&offer.volume).is_ok())
-        .then_some(offer)
+    let is_valid = request.uri().path() == offer::PATH
+        && skiff_volume::local::check_name(&offer.volume).is_ok()
+        && offer.time.is_some() == offer.lineage.is_some();
+    is_valid.then_some(offer)
 }
 
 async fn receive(

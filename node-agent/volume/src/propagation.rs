@@ -6,8 +6,7 @@
 //!
 //! Unmounting a peer would unmount the host's submounts. So each lies in a *holder*, a private tmpfs that
 //! [`unmount`] knows by its extension and makes private with all its content first. Holders are in
-//! `<data>/peers/<pod UID>`, where an earlier release does not clean up after a rollback. The synchronous
-//! functions block.
+//! `<data>/peers/<pod UID>`. The synchronous functions block.
 
 use std::{
     fs::{self, File},

@@ -136,8 +136,7 @@ async fn delete(dir: &Path, recorded: Result<(), Error>) -> Result<(), Error> {
 }
 
 /// Undoes all that has no record in a pod's data or run directory: sub-paths, `/dev/shm`, projected volumes,
-/// and the volumes of pods that release 0.2.0 or an earlier one started. Returns the first error after trying
-/// all. Blocks.
+/// and volumes whose record could not be written. Returns the first error after trying all. Blocks.
 pub(crate) fn unmount_all(dir: &Path) -> io::Result<()> {
     unmount_entries(&dir.join(SUBPATHS))
         .and(unmount(&dir.join(SHM)))

@@ -141,7 +141,7 @@ pub async fn find(api: &Connection, repository: &str, namespace: &str, claim: &s
         .context("list the backups")?;
     for name in BTreeSet::from_iter(listing.problems.iter().map(|(name, _)| name.clone())) {
         // If this machine cannot read the repository either, the server's problem stays in the listing.
-        // It also stays if the server is of an earlier release, and does not say whose the backups are.
+        // It also stays if the server is of release 0.5.0, which does not say whose the backups are.
         if !listing.owners.is_empty()
             && let Ok(secret) = repository::secret(api, &name).await
             && let Ok(definition) = Definition::of_secret(&secret)

@@ -21,8 +21,7 @@ use skiff_volume_plan::{
 use super::connection::{Connection, code};
 use crate::progress::Steps;
 
-/// How long the controller may take to react, including an election. A leader of an earlier release never
-/// reacts.
+/// How long the controller may take to react, including an election.
 pub const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(20);
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(180);
 /// The most that one wait counts towards a timeout. A longer wait was an outage, in which the controller

@@ -160,11 +160,6 @@ fn plan(claim: &Claim, sight: Sight<'_>, args: &RecoverVolumeArgs) -> Result<Opt
             say!("{claim} on {owner}: its unfinished restore starts again");
             Ok(Some(action))
         }
-        Ok(Plan::KeepOrRestore(action)) => {
-            say!("{claim} on {owner}: using its latest backup");
-            say!("  {owner} has not reported its copies; if it has the volume, that stays as it is");
-            Ok(Some(action))
-        }
         Ok(Plan::Use(chosen, action)) => {
             say!("{claim} on {owner}: using {}", show(chosen, Some(chosen)));
             for other in inventory.copies.iter().filter(|other| *other != chosen) {
@@ -189,7 +184,10 @@ fn plan(claim: &Claim, sight: Sight<'_>, args: &RecoverVolumeArgs) -> Result<Opt
                     remedy!("volume status {claim}")
                 )
             }
-            None => bail!("node {owner} has not reported whether it has the data, and no backup is known"),
+            None => bail!(
+                "node {owner} has not reported whether it has the data; see {}",
+                remedy!("status")
+            ),
         },
         Err(refusal) => {
             say!("{claim} on {owner} has these copies:");

@@ -25,9 +25,6 @@ pub const SHORT_LISTING: Duration = Duration::from_secs(10);
 pub const FULL_LISTING: Duration = Duration::from_secs(70);
 /// How long an owner may take for a scan, which can include an inspection of the repositories.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(90);
-/// How long an agent of an earlier release gets to report. It reads its disk at every change, but confirms no
-/// scan.
-const OLD_AGENT_WAIT: Duration = Duration::from_secs(3);
 
 /// Lists the backups of a claim's name in all repositories. A failure makes a repository unknown, and never
 /// empty.
@@ -96,9 +93,8 @@ pub async fn scan(api: &Connection, claim: &mut Claim) -> Result<Id> {
             _ if status.down.contains(&status.owner) && !status.is_unreadable(&status.owner) => {
                 return Ok(id);
             }
-            Some(Some(_)) if !status.down.contains(&status.owner) => SCAN_TIMEOUT,
-            Some(_) => OLD_AGENT_WAIT,
-            None => CONTROLLER_TIMEOUT,
+            Some(_) if !status.down.contains(&status.owner) => SCAN_TIMEOUT,
+            _ => CONTROLLER_TIMEOUT,
         };
         if waited >= limit {
             return Ok(id);

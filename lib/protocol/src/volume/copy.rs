@@ -53,7 +53,7 @@ pub struct Content {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Provenance {
-    /// The repository of a backup. Release 0.4.0 names none, and means that of the volume's settings.
+    /// The repository of a backup. If it is `None`, the repository is that of the volume's settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub repository: Option<String>,
     /// The volume that the copy belongs to, if that is another one which has borne the claim's name.

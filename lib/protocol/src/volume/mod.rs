@@ -30,6 +30,7 @@
 
 mod confirmation;
 mod copy;
+mod earlier_releases;
 pub mod export;
 mod id;
 mod lineage;
@@ -46,8 +47,8 @@ use std::collections::BTreeMap;
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::{
-    confirmation::*, copy::*, id::*, lineage::*, ownership::*, placement::*, report::*, request::*,
-    settings::*, status::*,
+    confirmation::*, copy::*, earlier_releases::*, id::*, lineage::*, ownership::*, placement::*, report::*,
+    request::*, settings::*, status::*,
 };
 
 /// Annotation of a PersistentVolume: its [`Placement`].
@@ -77,12 +78,6 @@ pub const ADOPTED_BACKUPS: &str = "skiff.dev/adopted-backups";
 pub const SNAPSHOT: &str = "skiff.dev/snapshot";
 /// Annotation of a new claim: `CLAIM` or `CLAIM@BACKUP`, the backup of its namespace that it starts from.
 pub const RESTORE_FROM: &str = "skiff.dev/restore-from";
-/// Annotation of a Node: the version of this protocol that its agent speaks.
-pub const NODE_VERSION: &str = "skiff.dev/volume-protocol";
-/// The value of [`NODE_VERSION`].
-pub const VERSION: &str = "1";
-/// Annotation of a Node whose agent records a [`Lineage`] and keeps an [`INVENTORY`]. Its value is `1`.
-pub const NODE_LINEAGE: &str = "skiff.dev/volume-lineage";
 /// Annotation of a Node, with words that are separated by spaces. It names the volumes about which the node
 /// has something to report although no placement makes it a member, and describes each [`Stray`].
 pub const INVENTORY: &str = "skiff.dev/volume-inventory";

@@ -137,8 +137,8 @@ impl Candidate {
         if self.is_unrelated || (self.is_given_up && self.abandonment() != own.tenure) {
             return true;
         }
-        // A standby copy without a lineage may be a copy of this very volume, sent to an agent that has
-        // dropped the lineage.
+        // A standby copy without a lineage may be a copy of this very volume, sent to an agent of release
+        // 0.3.0, which dropped the lineage.
         self.namesake().is_none()
             && (self.lineage.is_unverified() || is_old_standby(self) || own.is_far_ahead_of(&self.lineage))
     }

@@ -207,7 +207,11 @@ impl View<'_> {
         if self.is_owner() {
             return self.disk.lineage(VOLUME_ID).cloned();
         }
-        self.status.lineage().filter(|_| self.status.is_owner_current())
+        // A report of release 0.3.0 does not show whether the owner still has the volume.
+        if !self.status.is_owner_current() || !self.status.reports_copies(&self.status.owner) {
+            return None;
+        }
+        self.status.lineage()
     }
 
     /// Whether the node has a volume that is neither the current one nor the next.

@@ -185,7 +185,6 @@ impl World {
             }
             Ok(Plan::Resume(action)) => (None, action),
             Ok(Plan::Use(chosen, action)) => (Some(chosen), action),
-            Ok(Plan::KeepOrRestore(_)) => unreachable!("the owner has reported"),
             Err(_) => return,
         };
         let id = self.new_id();

@@ -190,14 +190,7 @@ impl Engine {
 
     /// Lists the backups of the claim's name. A corrupt one is a problem of the listing.
     fn listing(&self) -> Result<catalog::Listing, Error> {
-        let of_settings = self.status.placement.settings.backup_repository.as_ref();
-        let name = self
-            .grant
-            .repository
-            .as_ref()
-            .or(of_settings)
-            .cloned()
-            .unwrap_or_default();
+        let name = self.grant.repository.clone().unwrap_or_default();
         // A restore of the cluster may have removed the namespace too. Its claim then waits for an
         // administrator to hand the backups over, instead of starting empty.
         let is_awaited = |backup: &catalog::Backup| {

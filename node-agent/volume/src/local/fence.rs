@@ -17,8 +17,7 @@ pub(crate) struct Binding {
     pub policy: String,
     /// The UID of the claim; empty while there is none.
     pub claim_uid: String,
-    /// The value of the annotation [`CREATED`], which is `true` before the first number. Servers of release
-    /// 0.2.0 let a node change no other annotation.
+    /// The value of the annotation [`CREATED`], which is `true` before the first number.
     pub serial: u64,
 }
 

@@ -18,7 +18,7 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 use skiff_protocol::names::local_volume::{FINALIZER, NODE_LABEL, VOLUME_DIR};
-use skiff_protocol::volume::{ADOPTED_BACKUPS, NODE_VERSION};
+use skiff_protocol::volume::ADOPTED_BACKUPS;
 use skiff_support::chain;
 
 use self::plan::{Reclaim, Refusal};
@@ -100,9 +100,7 @@ impl Controller {
         });
         listen::related::<StorageClass>(caches, &queue, |caches, _, _| all_keys(caches));
         listen::related::<Node>(caches, &queue, |caches, old, new| {
-            let [before, after] = [old, new].map(|node| {
-                node.map(|node| [VOLUME_DIR, NODE_VERSION].map(|key| node.annotations().get(key)))
-            });
+            let [before, after] = [old, new].map(|node| node.map(|node| node.annotations().get(VOLUME_DIR)));
             if before == after {
                 Vec::new()
             } else {

@@ -7,8 +7,8 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 use skiff_protocol::volume::{
-    BACKUP_REPOSITORY, BACKUP_SCHEDULE, Fill, InvalidSetting, NODE_VERSION, Origin, RESTORE_FROM,
-    SETTING_KEYS, STANDBY, STANDBY_NODE, Status, VERIFY_SCHEDULE,
+    BACKUP_REPOSITORY, BACKUP_SCHEDULE, Fill, InvalidSetting, Origin, RESTORE_FROM, SETTING_KEYS, STANDBY,
+    STANDBY_NODE, Status, VERIFY_SCHEDULE,
 };
 use skiff_resources::local_volume::{FINALIZER, PROVISIONER, VOLUME_DIR, backup_origin};
 
@@ -31,8 +31,8 @@ pub enum Refusal {
     Unsupported(&'static str),
     #[error("the selected node {0:?} does not exist")]
     NodeGone(String),
-    #[error("node {0:?} has no annotation {1}; upgrade its agent")]
-    OldAgent(String, &'static str),
+    #[error("node {0:?} has no annotation {VOLUME_DIR}; upgrade its agent")]
+    OldAgent(String),
     #[error("the source {0} {1}")]
     Source(String, &'static str),
     #[error("{RESTORE_FROM} must be CLAIM or CLAIM@ID, on a claim without a dataSource")]
@@ -213,7 +213,7 @@ pub fn volume(
     };
     volume = matching::reserve(&volume, claim);
     volume.metadata.name = Some(volume_name(claim));
-    record::pin(&mut volume, node).ok_or_else(|| Refusal::OldAgent(selected.into(), VOLUME_DIR))?;
+    record::pin(&mut volume, node).ok_or_else(|| Refusal::OldAgent(selected.into()))?;
     // The volume keeps the parameters, so that its backups do not end with its class.
     let mut annotations = class.parameters.clone().unwrap_or_default();
     annotations.retain(|key, _| {
@@ -253,10 +253,6 @@ fn place(
         ),
         None => source.map(|source| Origin::Volume(source.name().into())),
     };
-    // An agent of an earlier release would give the pod an empty directory.
-    if origin.is_some() && !node.annotations().contains_key(NODE_VERSION) {
-        return Err(Refusal::OldAgent(node.name().into(), NODE_VERSION));
-    }
     let mut status = Status {
         owner: node.name().into(),
         ..Status::default()

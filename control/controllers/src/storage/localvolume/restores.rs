@@ -3,12 +3,11 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use skiff_formats::json::text;
 use skiff_protocol::names::backup_repository::{SECRET_NAMESPACE, SECRET_PREFIX};
 use skiff_protocol::volume::{
-    GAPS, Gap, INVENTORY_PENDING, InvalidRecord, NODE_LINEAGE, Origin, RESTORES, SURVEY, Status, Stray,
-    decode, encode,
+    GAPS, Gap, INVENTORY_PENDING, InvalidRecord, Origin, RESTORES, SURVEY, Status, Stray, decode, encode,
 };
 use skiff_volume_plan::{
     gaps::Restores,
@@ -81,10 +80,8 @@ pub fn guard(
         Some(stray) => stray.claim == name && record::is_disputed_by(volume, &status, &stray),
         None => word == volume.name() || word == INVENTORY_PENDING,
     };
-    let may_have_copy = |node: &Arc<Node>| {
-        node.annotations().contains_key(NODE_LINEAGE) && record::inventory(node).any(is_relevant)
-    };
-    let is_surveyed = caches.nodes.all().iter().any(may_have_copy);
+    let nodes = caches.nodes.all();
+    let is_surveyed = nodes.iter().any(|node| record::inventory(node).any(is_relevant));
     if is_surveyed {
         volume.annotations_mut().insert(SURVEY.into(), String::new());
     }

@@ -130,7 +130,6 @@ impl Pass<'_> {
 
     pub fn order_verification(&mut self, index: usize) {
         self.note_verification(index);
-        let knows_verification = self.knows_lineage(&self.volumes[index].status.owner);
         let volume = &mut self.volumes[index];
         let order = volume.status.placement.verify.clone();
         let has_failed = order
@@ -150,11 +149,6 @@ impl Pass<'_> {
             .map(|text| Schedule::new(text, None, since))
         {
             None => return,
-            Some(Ok(_)) if !knows_verification => {
-                let obstacle = Obstacle::OldAgent(volume.status.owner.clone());
-                self.warn(index, "BackupVerifyFailed", obstacle.to_string());
-                return;
-            }
             Some(Ok(schedule)) => schedule,
             Some(Err(error)) => {
                 let message = format!("{VERIFY_SCHEDULE}: {error}");

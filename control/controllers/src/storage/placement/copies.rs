@@ -5,7 +5,8 @@ use std::{
     time::Duration,
 };
 
-use skiff_protocol::volume::{INVENTORY_PENDING, NODE_LINEAGE, Placement, Stray};
+use skiff_objects::Conditions as _;
+use skiff_protocol::volume::{INVENTORY_PENDING, Placement, Stray};
 use skiff_volume_plan::{
     controller,
     inventory::{Inventory, Remedy, Sight, State},
@@ -17,7 +18,6 @@ use super::{
     pass::{Pass, WARNING_PERIOD},
 };
 use crate::{
-    lifecycle::node::plan::ready,
     machinery::{Caches, Object, Severity},
     storage::record::{inventory, is_disputed_by, new_id},
 };
@@ -45,9 +45,9 @@ impl Inventories {
         let mut all = Self::default();
         for node in caches.nodes.all() {
             for name in inventory(&node) {
-                if name == INVENTORY_PENDING && ready(&node) == Some("True") {
+                if name == INVENTORY_PENDING && node.is_ready() {
                     all.is_pending = true;
-                } else if name == INVENTORY_PENDING && node.annotations().contains_key(NODE_LINEAGE) {
+                } else if name == INVENTORY_PENDING {
                     all.absent.insert(node.name().into());
                 }
                 if is_wanted(name) {
@@ -79,14 +79,6 @@ impl Inventories {
 }
 
 impl Pass<'_> {
-    /// Whether a node's agent records lineages, and reports all its copies.
-    pub fn knows_lineage(&self, name: &str) -> bool {
-        self.caches
-            .nodes
-            .get("", name)
-            .is_some_and(|node| node.annotations().contains_key(NODE_LINEAGE))
-    }
-
     /// Forgets the copies on nodes that were deleted. A machine that registers again reports them again.
     pub fn forget_deleted_nodes(&mut self, index: usize) {
         let nodes = &self.caches.nodes;
@@ -120,7 +112,7 @@ impl Pass<'_> {
         let status = &self.volumes[index].status;
         // The owner of a volume without a placement writes no report.
         let is_unreported = status.placement != Placement::default()
-            && controller::unsurveyed(status).any(|node| self.is_ready(node) && self.knows_lineage(node));
+            && controller::unsurveyed(status).any(|node| self.is_ready(node));
         let is_surveying = status.is_surveying
             && (self.inventories.is_pending || is_unreported)
             && !self.timers.has_lasted("the survey".into(), SURVEY_TIMEOUT);

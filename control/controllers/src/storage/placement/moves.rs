@@ -286,14 +286,7 @@ impl Pass<'_> {
 
     /// Whether the pods may stop now. The checks of the start are repeated, because a copy can take hours.
     fn may_stop(&mut self, index: usize, to: &str, is_requested: bool) -> Result<bool, Obstacle> {
-        match self.target(index, to) {
-            // The owner was upgraded during the move, and the target is likely to follow.
-            Err(obstacle @ Obstacle::OldAgent(_)) => {
-                self.warn(index, "VolumeMoveWaiting", obstacle.to_string());
-                return Ok(false);
-            }
-            target => target?,
-        };
+        self.target(index, to)?;
         // A new clone moves without peers: the scheduler has chosen the node, and holds the pod back.
         if self.volumes[index].notes.destination.is_some() {
             return Ok(!self.is_source(index)?);

@@ -4,13 +4,13 @@ use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Node;
 use sha2::{Digest as _, Sha256};
+use skiff_objects::{Conditions as _, NodeFacts as _};
 use skiff_protocol::names::local_volume::VOLUME_DIR;
-use skiff_protocol::volume::{NODE_VERSION, VERSION};
 
 use super::{obstacle::Obstacle, pass::Pass};
 use crate::{
     lifecycle::{
-        node::plan::{NOT_READY, UNREACHABLE, condition, ready},
+        node::plan::{NOT_READY, UNREACHABLE},
         podgc::plan::is_out_of_service,
     },
     machinery::{Caches, Object},
@@ -30,15 +30,12 @@ pub fn differs(old: &Node, new: &Node) -> bool {
     old.spec != new.spec
         || old.labels() != new.labels()
         || old.annotations() != new.annotations()
-        || ready(old) != ready(new)
+        || old.is_ready() != new.is_ready()
 }
 
 /// Returns whether a node is ready, or `None` if it does not exist.
 pub fn readiness(caches: &Caches, name: &str) -> Option<bool> {
-    caches
-        .nodes
-        .get("", name)
-        .map(|node| ready(&node) == Some("True"))
+    caches.nodes.get("", name).map(|node| node.is_ready())
 }
 
 impl Pass<'_> {
@@ -50,8 +47,7 @@ impl Pass<'_> {
         self.caches
             .nodes
             .get("", name)
-            .and_then(|node| node.spec.as_ref()?.unschedulable)
-            == Some(true)
+            .is_some_and(|node| node.is_cordoned())
     }
 
     /// Returns a node, unless it is deleted or marked as out of service.
@@ -75,15 +71,10 @@ impl Pass<'_> {
         // The taints outlast the node's condition by a moment, in which no pod would fit.
         let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
         let is_tainted = taints.any(|taint| taint.key == NOT_READY || taint.key == UNREACHABLE);
-        if is_tainted || ready(&node) != Some("True") {
+        if is_tainted || !node.is_ready() {
             return Err(Obstacle::NotReady(name.into()));
         }
-        let annotations = node.annotations();
-        if annotations
-            .get(NODE_VERSION)
-            .is_none_or(|version| version != VERSION)
-            || !annotations.contains_key(VOLUME_DIR)
-        {
+        if !node.annotations().contains_key(VOLUME_DIR) {
             return Err(Obstacle::OldAgent(name.into()));
         }
         Ok(node)
@@ -93,17 +84,9 @@ impl Pass<'_> {
     pub fn target(&self, index: usize, name: &str) -> Result<Arc<Node>, Obstacle> {
         let node = self.working_node(name)?;
         let class = matching::class_holding(self.caches, &self.volumes[index].stored);
-        // An agent of release 0.3.0 would drop the lineage.
-        if self.knows_lineage(&self.volumes[index].status.owner) && !self.knows_lineage(name) {
-            Err(Obstacle::OldAgent(name.into()))
-        } else if self.is_cordoned(name) {
+        if node.is_cordoned() {
             Err(Obstacle::Cordoned(name.into()))
-        } else if node
-            .status
-            .as_ref()
-            .and_then(|status| condition(status, "DiskPressure"))
-            == Some("True")
-        {
+        } else if node.has_condition("DiskPressure", "True") {
             Err(Obstacle::DiskPressure(name.into()))
         } else if class.is_some_and(|class| !can_provision(&class, &node)) {
             Err(Obstacle::Topology(name.into()))

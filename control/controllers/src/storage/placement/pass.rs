@@ -8,14 +8,11 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use skiff_protocol::volume::{NODE_VERSION, SCAN, Settings, Task};
+use skiff_protocol::volume::{SCAN, Task};
 use skiff_support::chain;
 use skiff_volume_plan::controller::{self, Step};
 
-use super::{
-    copies::Inventories, namespace_of, obstacle::Obstacle, relatives::RelativeIndex, timers::Timers,
-    volume::Volume,
-};
+use super::{copies::Inventories, namespace_of, relatives::RelativeIndex, timers::Timers, volume::Volume};
 use crate::{
     machinery::{Caches, Object, Severity, pods},
     storage::{record, volume::matching},
@@ -129,19 +126,11 @@ impl<'a> Pass<'a> {
         if settings.verify_schedule != volume.status.placement.settings.verify_schedule {
             volume.notes.verify_scheduled = None;
         }
-        let needs_agent = settings != Settings::default();
         volume.status.placement.settings = settings;
         volume.status.placement.is_retention_paused = record::is_retention_paused(claim, &volume.stored);
         // An invalid value asks for nothing.
         if let Some(Ok(scan)) = claim.annotations().get(SCAN).map(|text| text.parse()) {
             volume.status.placement.scan = Some(scan);
-        }
-        if let Some(node) = self.caches.nodes.get("", &volume.status.owner)
-            && needs_agent
-            && !node.annotations().contains_key(NODE_VERSION)
-        {
-            let message = Obstacle::OldAgent(node.name().into()).to_string();
-            self.warn(index, "VolumeSettingsIgnored", message);
         }
     }
 

@@ -81,11 +81,6 @@ impl Pass<'_> {
         node: Option<&str>,
         abandons: &[Id],
     ) -> Result<String, Obstacle> {
-        // An agent that does not know lineages would keep the volume that it has.
-        let owner = &self.volumes[index].status.owner;
-        if self.is_ready(owner) && !self.knows_lineage(owner) {
-            return Err(Obstacle::OldAgent(owner.clone()));
-        }
         let origin = Origin::Backup {
             claim: self.volumes[index].claim_name().into(),
             backup: Some(backup.to_string()),
@@ -146,13 +141,11 @@ impl Pass<'_> {
         }
         let to = self.recovery_node(index, node)?;
         let id = new_id();
-        // An agent of release 0.3.0 deletes a retired copy without comparing it, so the copies in the way are
-        // only forgotten.
         let placement = &mut status.placement;
-        placement.standbys.retain(|standby| {
-            self.knows_lineage(&standby.node)
-                || (placement.settings.standby_millis.is_some() && self.is_ready(&standby.node))
-        });
+        placement
+            .standbys
+            .retain(|standby| self.caches.nodes.get("", &standby.node).is_some());
+        // The directory that a move has left may be newer than the backup, so its node only sets it aside.
         for retired in placement
             .retired
             .iter_mut()

@@ -130,10 +130,6 @@ impl Pass<'_> {
 
     fn request_verification(&mut self, index: usize, id: Id) -> Result<String, Obstacle> {
         self.check_repository(index)?;
-        let owner = &self.volumes[index].status.owner;
-        if !self.knows_lineage(owner) {
-            return Err(Obstacle::OldAgent(owner.clone()));
-        }
         self.volumes[index].status.placement.verify = Some(BackupOrder { id, time: self.now });
         Ok("The verification was ordered".into())
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skiff_protocol::volume::{Id, Task};
+use skiff_protocol::volume::Id;
 use skiff_volume_plan::{
     controller::{self, Refusal},
     summary::{age, stale_age},
@@ -27,7 +27,7 @@ impl Pass<'_> {
             && !volume.status.is_disputed();
         let Some(interval) = placement.settings.standby_millis.map(Duration::from_millis) else {
             if may_change {
-                self.end_standby(index);
+                controller::set_standby(&mut self.volumes[index].status, None, Id::default());
             }
             return;
         };
@@ -63,37 +63,6 @@ impl Pass<'_> {
                 format!("Cannot place the standby copy: {obstacle}"),
             ),
         }
-    }
-
-    /// Retires the standby copy. If its last update failed, the owner may have lost its own data. A copy on
-    /// an agent of release 0.3.0, which does not compare before it deletes, is then only forgotten.
-    fn end_standby(&mut self, index: usize) {
-        let volume = &mut self.volumes[index];
-        let failure = volume
-            .status
-            .placement
-            .standbys
-            .last()
-            .and_then(|last| volume.failure(Task::Standby, last.id));
-        if let Some(kept) = failure
-            .and(volume.status.newest_standby())
-            .map(|(standby, _)| standby.clone())
-            .filter(|standby| !volume.status.reports_copies(&standby.node))
-        {
-            volume
-                .status
-                .placement
-                .standbys
-                .retain(|standby| *standby != kept);
-            let message = format!(
-                "The copy {}-standby-{} stays on node {}, because its latest update failed; `skiff volume delete` removes it there",
-                volume.stored.name(),
-                kept.id,
-                kept.node
-            );
-            volume.alert("StandbyKept", message);
-        }
-        controller::set_standby(&mut volume.status, None, Id::default());
     }
 
     /// Chooses the node for the standby copy: the one that the settings name, or else one node for all

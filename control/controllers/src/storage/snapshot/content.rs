@@ -224,7 +224,7 @@ fn with_hold(
     if caches.snapshot_contents.get("", holder).is_none() {
         *holder = content.name().into();
     }
-    // A leader of release 0.3.0 ignores the annotation, but heeds the policy.
+    // The policy outlasts the annotation, which `finalize` removes even if the data is to stay.
     set_policy(&mut new, "Retain");
     new
 }

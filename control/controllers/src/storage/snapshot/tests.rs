@@ -6,7 +6,7 @@ use k8s_openapi::api::{core::v1::Node, storage::v1::StorageClass};
 use serde_json::{Value, json};
 use skiff_protocol::{
     names::local_volume::VOLUME_DIR,
-    volume::{NODE_VERSION, PLACEMENT, encode},
+    volume::{PLACEMENT, encode},
 };
 
 use super::*;
@@ -23,7 +23,7 @@ async fn running() -> Cluster {
     let mut cluster = Cluster::new();
     cluster.node("n1", "1");
     cluster.api.change::<Node>("", "n1", |node| {
-        node["metadata"]["annotations"] = json!({VOLUME_DIR: "/disk", NODE_VERSION: "1"})
+        node["metadata"]["annotations"] = json!({VOLUME_DIR: "/disk"})
     });
     cluster
         .api
@@ -194,7 +194,7 @@ async fn a_snapshot_outlives_its_claim_and_spares_another_of_that_name() {
     delete::<PersistentVolumeClaim>(&cluster, NS, "data").await;
     delete::<PersistentVolumeClaim>(&cluster, NS, &name).await;
     let released: PersistentVolume = cluster.api.one("", &handle).unwrap();
-    assert!(!record::is_due(&released), "release 0.3.0 would delete it");
+    assert!(!record::is_due(&released), "its policy is Retain");
     put_claim(&cluster, NS, &name, Some("monday"));
     settle(&cluster).await;
     assert_eq!(origin(&cluster, &name), handle);

@@ -1,5 +1,5 @@
 //! Writes a tree as a GNU tar archive, with the owners that the calling process sees. Nanoseconds and
-//! extended attributes are in pax headers. Names and holes are not, so that release 0.2.0 still reads them.
+//! extended attributes are in pax headers. Long names and holes are in GNU's own headers.
 //!
 //! Nothing that a pod can put into the tree fails the archive, or makes it far larger than the tree. No
 //! system call takes a path of more than 4095 bytes, and whole paths would also grow with the square of the

@@ -18,17 +18,9 @@ fn volume_with(lineage: &str) -> HeldCopy {
     }
 }
 
-async fn with_lineage(parameters: Value) -> World {
-    let world = World::new(parameters).await;
-    for node in ["n1", "n2", "n3"] {
-        world.annotate::<Node>(node, NODE_LINEAGE, "1");
-    }
-    world
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_survey_waits_for_the_nodes_that_are_ready_and_a_later_copy_stops_the_pod_until_one_is_chosen() {
-    let mut world = with_lineage(json!({})).await;
+    let mut world = World::new(json!({})).await;
     let name = world.volume("a").unwrap().name().to_owned();
     let uid = world.get::<Pod>("db-0").uid().to_owned();
     world.set_ready("n3", false);
@@ -102,7 +94,7 @@ async fn volumes_of_one_lost_node_are_recovered_together_without_a_pod() {
 
 #[tokio::test(start_paused = true)]
 async fn no_time_in_the_future_stops_a_schedule() {
-    let world = with_lineage(
+    let world = World::new(
         json!({BACKUP_REPOSITORY: "r", BACKUP_SCHEDULE: "* * * * *", VERIFY_SCHEDULE: "* * * * *"}),
     )
     .await;
@@ -149,7 +141,7 @@ fn shown(world: &World, claim: &str) -> Option<Status> {
 
 #[tokio::test(start_paused = true)]
 async fn a_plain_claim_shows_that_its_node_is_down_or_deleted_or_has_lost_its_files() {
-    let mut world = with_lineage(json!({})).await;
+    let mut world = World::new(json!({})).await;
     world.delete::<StatefulSet>("db");
     world.set_ready("n1", false);
     world.run(1).await;
@@ -173,7 +165,7 @@ async fn a_plain_claim_shows_that_its_node_is_down_or_deleted_or_has_lost_its_fi
 
 #[tokio::test(start_paused = true)]
 async fn a_node_with_a_later_volume_of_the_claim_becomes_a_member_and_an_earlier_one_is_only_named() {
-    let world = with_lineage(json!({})).await;
+    let world = World::new(json!({})).await;
     world
         .cluster
         .api
@@ -198,7 +190,7 @@ async fn a_node_with_a_later_volume_of_the_claim_becomes_a_member_and_an_earlier
 
 #[tokio::test(start_paused = true)]
 async fn a_new_claim_waits_for_the_node_that_has_its_name_from_a_gap() {
-    let mut world = with_lineage(json!({})).await;
+    let mut world = World::new(json!({})).await;
     let api = world.cluster.api.clone();
     api.put::<Namespace>(json!({"metadata": {"name": "kube-system"}}));
     world.run(1).await;
@@ -251,7 +243,7 @@ async fn a_new_claim_waits_for_the_node_that_has_its_name_from_a_gap() {
 
 #[tokio::test(start_paused = true)]
 async fn a_restored_retention_is_paused_until_a_user_confirms_or_changes_it() {
-    let world = with_lineage(json!({BACKUP_REPOSITORY: "r", BACKUP_KEEP: "last=1"})).await;
+    let world = World::new(json!({BACKUP_REPOSITORY: "r", BACKUP_KEEP: "last=1"})).await;
     for claim in ["a", "b"] {
         let mut annotations = BTreeMap::new();
         record::pause_retention(&mut annotations, world.volume(claim).unwrap().annotations());
@@ -291,7 +283,7 @@ async fn a_restored_retention_is_paused_until_a_user_confirms_or_changes_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_restored_cluster_orders_no_backup_until_it_is_confirmed() {
-    let world = with_lineage(json!({BACKUP_REPOSITORY: "r", BACKUP_SCHEDULE: "* * * * *"})).await;
+    let world = World::new(json!({BACKUP_REPOSITORY: "r", BACKUP_SCHEDULE: "* * * * *"})).await;
     let api = &world.cluster.api;
     api.put::<Namespace>(
         json!({"metadata": {"name": "kube-system", "annotations": {UNCONFIRMED_RESTORE: "true"}}}),
@@ -310,7 +302,7 @@ async fn a_restored_cluster_orders_no_backup_until_it_is_confirmed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_rollback_or_failover_deletes_no_pod_that_nothing_would_create_again() {
-    let mut world = with_lineage(json!({BACKUP_REPOSITORY: "r", STANDBY: "1m"})).await;
+    let mut world = World::new(json!({BACKUP_REPOSITORY: "r", STANDBY: "1m"})).await;
     let rollback = || Action::Choose {
         choice: Choice::Backup {
             id: Id(1),

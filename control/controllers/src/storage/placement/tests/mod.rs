@@ -103,7 +103,9 @@ async fn a_move_that_would_strand_a_pod_is_refused() {
     let cases: [(&str, Change); 10] = [
         ("n2 does not exist", |world| world.delete::<Node>("n2")),
         ("n1 is not ready", |world| world.set_ready("n1", false)),
-        ("upgrade", |world| world.annotate::<Node>("n2", NODE_VERSION, "")),
+        ("upgrade", |world| {
+            world.set::<Node>("n2", "metadata.annotations", json!({}))
+        }),
         ("cordoned", |world| {
             world.set::<Node>("n2", "spec.unschedulable", json!(true))
         }),
@@ -492,24 +494,14 @@ async fn a_move_that_is_silent_or_fails_in_circles_lets_the_pods_return() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_standby_that_is_turned_off_stays_if_its_owner_may_have_lost_the_data() {
+async fn a_standby_that_is_turned_off_is_retired() {
     let mut world = with_standby().await;
     world.tamper = |_, report| report.cleared.clear();
-    for (claim, retired) in [("a", 1), ("b", 0)] {
-        world.run(1).await;
-        world.annotate::<PersistentVolumeClaim>(claim, STANDBY, "off");
-        world.run(1).await;
-        let placement = world.status(claim).placement;
-        assert_eq!((placement.standbys.len(), placement.retired.len()), (0, retired));
-        world.tamper = |status, report| {
-            report.cleared.clear();
-            fail(
-                report,
-                Task::Standby,
-                status.placement.standbys.last().map(|standby| standby.id),
-            );
-        };
-    }
+    world.run(1).await;
+    world.annotate::<PersistentVolumeClaim>("a", STANDBY, "off");
+    world.run(1).await;
+    let placement = world.status("a").placement;
+    assert_eq!((placement.standbys.len(), placement.retired.len()), (0, 1));
 }
 
 #[tokio::test(start_paused = true)]

@@ -27,7 +27,7 @@ impl World {
             world.set::<Node>(
                 name,
                 "metadata.annotations",
-                json!({VOLUME_DIR: format!("/{name}"), NODE_VERSION: VERSION}),
+                json!({VOLUME_DIR: format!("/{name}")}),
             );
         }
         api.put::<StorageClass>(json!({"metadata": {"name": "local"}, "provisioner": PROVISIONER, "parameters": parameters, "volumeBindingMode": "WaitForFirstConsumer"}));
