@@ -4,10 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use http::Method;
 use serde_json::{Value, json};
+use skiff_formats::json;
 use skiff_node_client::retry;
 
 use crate::{
-    api::{STORAGE, items},
+    api::STORAGE,
     context::Context,
     error::Error,
     messages::{Map, NodeInfo},
@@ -177,11 +178,11 @@ async fn write_csi_node(
         });
         return api.send(Method::POST, &collection, object).await.map(drop);
     }
-    let mut drivers = items(&object["spec"]["drivers"]).to_vec();
+    let mut drivers = json::list(&object, "spec.drivers").to_vec();
     let write = |drivers: &[Value]| api.send(Method::PATCH, &path, json!({"spec": {"drivers": drivers}}));
     if let Some(index) = drivers.iter().position(|known| known["name"] == driver) {
         let mut known = drivers.remove(index);
-        known["topologyKeys"] = items(&known["topologyKeys"]).into();
+        known["topologyKeys"] = json::list(&known, "topologyKeys").into();
         if Some(known) == entry {
             return Ok(());
         }

@@ -8,6 +8,7 @@ use futures::{AsyncBufReadExt as _, StreamExt as _};
 use http::{Method, header::CONTENT_TYPE};
 use k8s_openapi::api::core::v1::SecretReference;
 use serde_json::Value;
+use skiff_formats::json::entries;
 use skiff_tasks::shares::{Limiter, Limits};
 
 use crate::{error::Error, messages::Map};
@@ -117,15 +118,7 @@ impl Api {
 const NOT_IN_NAMES: &percent_encoding::AsciiSet =
     &percent_encoding::NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 
-/// Returns the elements of an array, or an empty slice for any other value.
-pub(crate) fn items(array: &Value) -> &[Value] {
-    array.as_array().map_or(&[], Vec::as_slice)
-}
-
 /// Returns the string fields of an object.
 pub(crate) fn strings(object: &Value) -> Map {
-    let fields = object.as_object().into_iter().flatten();
-    fields
-        .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())))
-        .collect()
+    Map::from_iter(entries(object, "").filter_map(|(key, value)| Some((key.into(), value.as_str()?.into()))))
 }

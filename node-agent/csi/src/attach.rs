@@ -9,10 +9,11 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use http::Method;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use serde_json::{Value, json};
+use skiff_formats::json;
 use skiff_node_client::retry;
 
 use crate::{
-    api::{STORAGE, items, strings},
+    api::{STORAGE, strings},
     context::Context,
     error::Error,
     messages::Map,
@@ -96,7 +97,7 @@ pub(crate) async fn wait(context: &Context, name: &str, request: &Request) -> Re
     let is_listed = if listed.await.is_ok() {
         // The Node is read again, because the watch may lag behind the report of `volumesInUse`.
         let node = context.api.get(&context.node_path()).await?;
-        items(&node["status"]["volumesAttached"])
+        json::list(&node, "status.volumesAttached")
             .iter()
             .any(|volume| volume["name"] == name)
     } else {

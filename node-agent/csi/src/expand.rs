@@ -8,13 +8,13 @@
 use http::Method;
 use k8s_openapi::{api::core::v1::ObjectReference, apimachinery::pkg::apis::meta::v1::Time};
 use serde_json::{Value, json};
+use skiff_formats::json;
 use skiff_formats::quantity::Quantity;
 use skiff_plugins::Code;
 use skiff_protocol::events::Severity;
 use skiff_support::chain;
 
 use crate::{
-    api::items,
     context::State,
     error::Error,
     messages::{Capability, CapacityRange, Expand},
@@ -53,7 +53,7 @@ fn plan(claim: &Value, volume: &Value, size_here: Option<i64>) -> Option<(Reason
     let provided = &volume["spec"]["capacity"]["storage"];
     let capacity = &status["capacity"]["storage"];
     let allocated = status["allocatedResources"].get("storage");
-    let is_shared = items(&claim["spec"]["accessModes"])
+    let is_shared = json::list(claim, "spec.accessModes")
         .iter()
         .any(|mode| mode == "ReadWriteMany")
         && claim["metadata"]["annotations"][NOT_REQUIRED].is_null();
@@ -154,7 +154,7 @@ pub(crate) async fn expand(operation: &Operation<'_>, state: &mut State) -> Resu
 }
 
 fn conditions_except(claim: &Value, kinds: &[&str]) -> Vec<Value> {
-    let mut conditions = items(&claim["status"]["conditions"]).to_vec();
+    let mut conditions = json::list(claim, "status.conditions").to_vec();
     conditions.retain(|condition| kinds.iter().all(|kind| condition["type"] != *kind));
     conditions
 }
@@ -268,7 +268,7 @@ mod tests {
             };
             let status = failed(&claim, &json!(size), &Error::Call { method: "", source });
             assert_eq!(status["allocatedResourceStatuses"]["storage"], expected);
-            assert_eq!(items(&status["conditions"]).len(), 3);
+            assert_eq!(json::list(&status, "conditions").len(), 3);
         }
     }
 }

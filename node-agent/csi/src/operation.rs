@@ -3,12 +3,12 @@
 use std::{collections::BTreeMap, path::Path};
 
 use serde_json::Value;
+use skiff_formats::json;
 use skiff_support::chain;
 use skiff_tasks::offload::on_path;
 use tracing::debug;
 
 use crate::{
-    api::items,
     context::{Context, State},
     driver::Driver,
     error::Error,
@@ -174,7 +174,7 @@ impl<'a> Operation<'a> {
             volume_context: request.volume_context(&self.spec),
         };
         let mut tokens = BTreeMap::new();
-        for wanted in items(&self.spec["tokenRequests"]) {
+        for wanted in json::list(&self.spec, "tokenRequests") {
             let audience = wanted["audience"].as_str().unwrap_or_default();
             let token = request
                 .hooks

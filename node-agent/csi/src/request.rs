@@ -9,10 +9,10 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use serde_json::{Value, json};
+use skiff_formats::json;
 use skiff_pod_spec::pod;
 
 use crate::{
-    api::items,
     driver::Driver,
     error::Error,
     layout::digest,
@@ -139,7 +139,7 @@ impl Request {
     /// write their attributes.
     pub(crate) fn check_lifecycle(&self, spec: &Value) -> Result<(), Error> {
         let mode = self.lifecycle();
-        let modes = items(&spec["volumeLifecycleModes"]);
+        let modes = json::list(spec, "volumeLifecycleModes");
         if modes.iter().any(|listed| listed == mode) || (modes.is_empty() && self.claim.is_some()) {
             return Ok(());
         }

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{
 };
 use kube::{Api, ResourceExt as _};
 use rustix::fs::{Mode, OFlags};
+use skiff_objects::ephemeral_claim_name;
 use skiff_pod_spec::pod;
 use skiff_protocol::volume::{PLACEMENT, mount_options};
 
@@ -41,7 +42,7 @@ impl Plugin for Claim {
         let (claim, read_only) = match &request.volume.persistent_volume_claim {
             Some(source) => (source.claim_name.clone(), source.read_only == Some(true)),
             None => (
-                format!("{}-{}", pod::name(request.pod), request.volume.name),
+                ephemeral_claim_name(pod::name(request.pod), &request.volume.name),
                 false,
             ),
         };

@@ -7,9 +7,10 @@ use k8s_openapi::api::{
     core::v1::{KeyToPath, Pod, ServiceAccount, ServiceAccountTokenProjection, Volume, VolumeProjection},
 };
 use kube::{Api, api::PostParams};
+use skiff_objects::PodFacts as _;
 use skiff_pod_spec::{
     downward,
-    pod::{init_and_main, name, namespace, uid},
+    pod::{name, namespace, uid},
 };
 
 use crate::{
@@ -131,7 +132,7 @@ fn sole_user(pod: &Pod) -> Option<u32> {
         .security_context
         .as_ref()
         .and_then(|context| context.run_as_user);
-    let mut users = init_and_main(pod).map(|container| {
+    let mut users = pod.init_and_main_containers().map(|container| {
         let context = container.security_context.as_ref();
         context.and_then(|context| context.run_as_user).or(of_pod)
     });

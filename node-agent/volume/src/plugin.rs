@@ -7,6 +7,7 @@ use std::{
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Pod, Volume};
+use skiff_objects::PodFacts as _;
 use skiff_pod_spec::{PodDirs, dirs::SCRATCH};
 use skiff_tasks::offload;
 use tokio_util::sync::CancellationToken;
@@ -34,7 +35,8 @@ impl Request<'_> {
 
     /// Returns whether a container mounts the volume as `Bidirectional`.
     pub fn is_bidirectional(&self) -> bool {
-        skiff_pod_spec::pod::init_and_main(self.pod)
+        self.pod
+            .init_and_main_containers()
             .flat_map(|container| container.volume_mounts.iter().flatten())
             .any(|mount| {
                 mount.name == self.volume.name && Propagation::of(mount) == Propagation::Bidirectional

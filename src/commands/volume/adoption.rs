@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use http::Method;
 use serde_json::{Value, json};
 use skiff_backup_repository::{Adoption, ForeignBackups, catalog::Listing};
+use skiff_formats::json;
 use skiff_protocol::volume::{ADOPTED_BACKUPS, INVENTORY, Ownership, RESTORES, Stray, UNRECORDED, encode};
 use skiff_support::remedy;
 use skiff_volume_plan::gaps::Restores;
@@ -14,7 +15,6 @@ use skiff_volume_plan::gaps::Restores;
 use super::{
     backups,
     connection::{Connection, code},
-    restore::items,
 };
 use crate::{
     args::AdoptBackupsArgs,
@@ -96,7 +96,7 @@ async fn foreign_directories(
     };
     let ownership = Ownership::of_namespace(namespace);
     let mut claims = BTreeMap::<_, BTreeSet<_>>::new();
-    for node in items(&nodes["items"]) {
+    for node in json::list(&nodes, "items") {
         let inventory = node["metadata"]["annotations"][INVENTORY].as_str();
         for stray in inventory.unwrap_or_default().split(' ').filter_map(Stray::parse) {
             // Only a directory from a period that a restore has undone can become a claim's volume.

@@ -10,12 +10,14 @@ use anyhow::{Context as _, Result, bail, ensure};
 use http::Method;
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use skiff_backup_repository::is_name;
+use skiff_formats::json;
 use skiff_protocol::names::local_volume::PROVISIONER;
 use skiff_protocol::volume::{Action, Answer, Id, REQUEST, Request, STATUS, Status, encode};
 use skiff_support::remedy;
 use skiff_volume_plan::{
     inventory::{Inventory, Sight, State},
-    summary::advise,
+    summary::{STORAGE_PROVISIONER, advise},
 };
 
 use super::connection::{Connection, code};
@@ -42,12 +44,6 @@ pub fn collection(namespace: &str) -> String {
 /// Returns the namespace and name for `NAME` or `NAMESPACE/NAME`.
 pub fn split<'a>(api: &'a Connection, given: &'a str) -> Result<(&'a str, &'a str)> {
     let (namespace, name) = given.split_once('/').unwrap_or((api.namespace(), given));
-    let is_name = |text: &str| {
-        text.starts_with(|c: char| c.is_ascii_alphanumeric())
-            && text
-                .chars()
-                .all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-' | '.'))
-    };
     ensure!(
         is_name(namespace) && is_name(name),
         "{given:?} is not a claim's NAME or NAMESPACE/NAME"
@@ -79,13 +75,13 @@ impl Claim {
     /// Reads a claim that is bound to a volume of the built-in provisioner.
     pub async fn find_bound(api: &Connection, given: &str) -> Result<Self> {
         let claim = Self::find(api, given).await?;
-        let volume = claim.text("/spec/volumeName");
+        let volume = claim.text("spec.volumeName");
         ensure!(
-            claim.text("/metadata/deletionTimestamp").is_empty(),
+            claim.text("metadata.deletionTimestamp").is_empty(),
             "claim {claim} is being deleted"
         );
         ensure!(
-            claim.text("/status/phase") != "Lost",
+            claim.text("status.phase") != "Lost",
             "claim {claim} has lost its PersistentVolume {volume}"
         );
         ensure!(
@@ -102,9 +98,8 @@ impl Claim {
     /// Whether the volume may be of the built-in provisioner. A claim that was bound to a retained volume
     /// names no provisioner, so the controller decides about it.
     pub fn may_be_local(&self) -> bool {
-        let provisioner = self.annotation("volume.kubernetes.io/storage-provisioner");
-        self.text("/spec/volumeName").starts_with("pvc-")
-            && provisioner.is_none_or(|name| name == PROVISIONER)
+        let provisioner = self.annotation(STORAGE_PROVISIONER);
+        self.text("spec.volumeName").starts_with("pvc-") && provisioner.is_none_or(|name| name == PROVISIONER)
     }
 
     /// Fails if the claim's status is invalid. [`Self::status`] is then empty, which shows nothing about the
@@ -128,28 +123,25 @@ impl Claim {
         }
     }
 
-    /// Returns the string at a JSON pointer, or an empty one.
-    pub fn text(&self, pointer: &str) -> &str {
-        self.object
-            .pointer(pointer)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
+    /// Returns the string at a dotted path, or an empty one.
+    pub fn text(&self, path: &str) -> &str {
+        json::text(&self.object, path)
     }
 
     pub fn namespace(&self) -> &str {
-        self.text("/metadata/namespace")
+        self.text("metadata.namespace")
     }
 
     pub fn name(&self) -> &str {
-        self.text("/metadata/name")
+        self.text("metadata.name")
     }
 
     pub fn uid(&self) -> &str {
-        self.text("/metadata/uid")
+        self.text("metadata.uid")
     }
 
     pub fn version(&self) -> &str {
-        self.text("/metadata/resourceVersion")
+        self.text("metadata.resourceVersion")
     }
 
     pub fn annotation(&self, key: &str) -> Option<&str> {
@@ -157,7 +149,7 @@ impl Claim {
     }
 
     pub fn is_bound(&self) -> bool {
-        self.text("/status/phase") == "Bound"
+        self.text("status.phase") == "Bound"
     }
 
     pub fn path(&self) -> String {

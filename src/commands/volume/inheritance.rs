@@ -96,9 +96,9 @@ fn recorded_ancestors(source: &Claim) -> Vec<Ancestor> {
     let recorded = source.annotation(ANCESTORS).map(serde_json::from_str);
     let mut ancestors: Vec<Ancestor> = recorded.and_then(Result::ok).unwrap_or_default();
     ancestors.retain(|ancestor| ancestor.claim != source.name());
-    let parent = source.text("/spec/dataSource/name");
+    let parent = source.text("spec.dataSource.name");
     let mut nearest = vec![source.name()];
-    if source.text("/spec/dataSource/kind") == "PersistentVolumeClaim"
+    if source.text("spec.dataSource.kind") == "PersistentVolumeClaim"
         && ancestors.iter().all(|ancestor| ancestor.claim != parent)
     {
         nearest.push(parent);

@@ -4,6 +4,7 @@
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::{StreamExt as _, stream};
 use jiff::Timestamp;
+use skiff_formats::json;
 use skiff_protocol::volume::{Action, Choice, CopyKind, Id, Relative};
 use skiff_support::remedy;
 use skiff_volume_plan::{
@@ -16,7 +17,7 @@ use super::{
     claim::{Claim, collection},
     connection::Connection,
     fill, handover, interruptible,
-    restore::{data_of, items},
+    restore::data_of,
     sources,
 };
 use crate::{
@@ -107,8 +108,8 @@ async fn local_claims(api: &Connection) -> Result<Vec<Claim>> {
         .as_deref()
         .map_or("/api/v1/persistentvolumeclaims".into(), collection);
     let listed = api.get(&path).await.context("list the claims")?;
-    let claims = items(&listed["items"]).cloned().map(Claim::new);
-    let is_live = |claim: &Claim| claim.is_bound() && claim.text("/metadata/deletionTimestamp").is_empty();
+    let claims = json::list(&listed, "items").iter().cloned().map(Claim::new);
+    let is_live = |claim: &Claim| claim.is_bound() && claim.text("metadata.deletionTimestamp").is_empty();
     Ok(claims.filter(is_live).filter(Claim::may_be_local).collect())
 }
 

@@ -7,15 +7,13 @@ use http::Method;
 use serde_json::{Value, json};
 use skiff_backup_repository::{Definition, SECRET_NAMESPACE, SECRET_PREFIX, key};
 
-use super::{
-    connection::{Connection, code},
-    restore::items,
-};
+use super::connection::{Connection, code};
 use crate::{
     args::{AddRepositoryArgs, RepositoryCommand},
     backup::read_s3_credentials,
     output::{aligned, confirm_change, printable, say},
 };
+use skiff_formats::json;
 use skiff_formats::text_file;
 use skiff_support::remedy;
 
@@ -121,7 +119,7 @@ async fn initialize(mut definition: Definition) -> Result<String> {
 
 async fn list(api: &Connection) -> Result<()> {
     let mut rows = vec![["NAME", "NAMESPACES", "LOCATION"].map(String::from)];
-    for secret in items(&api.get(&secrets()).await?["items"]) {
+    for secret in json::list(&api.get(&secrets()).await?, "items") {
         if let Some(name) = secret["metadata"]["name"]
             .as_str()
             .and_then(|name| name.strip_prefix(SECRET_PREFIX))

@@ -8,6 +8,8 @@ use skiff_backup_repository::{
     catalog::{Backup, Listing, Shape, named},
     is_name,
 };
+use skiff_formats::json;
+use skiff_objects::{Conditions as _, NodeFacts as _};
 use skiff_protocol::volume::{BACKUP_REPOSITORY, BACKUP_SCHEDULE, RESTORE_FROM, Relative, Status};
 use skiff_support::remedy;
 use skiff_volume_plan::{
@@ -126,7 +128,7 @@ fn choose<'a>(listing: &'a Listing, id: Option<&str>, original: Option<&Claim>) 
     }
     let no_records = Status::default();
     let status = original.map_or(&no_records, |claim| &claim.status);
-    let backups = listing.held(original.map_or("", |claim| claim.text("/spec/volumeName")));
+    let backups = listing.held(original.map_or("", |claim| claim.text("spec.volumeName")));
     let inventory = Inventory::of(status, Sight::Listing(&backups));
 
     let latest = inventory.latest_backup(Scope::Name, Timestamp::now())?;
@@ -189,9 +191,9 @@ async fn choose_node(
         Err(error) if code(&error) == Some(403) => return Ok(wanted.cloned()),
         nodes => nodes?,
     };
-    let usable = items(&nodes["items"])
-        .filter(|node| is_ready(node))
-        .filter(|node| node["spec"]["unschedulable"] != true);
+    let usable = json::list(&nodes, "items")
+        .iter()
+        .filter(|node| node.is_ready() && !node.is_cordoned());
     let mut usable: Vec<_> = usable
         .filter_map(|node| node["metadata"]["name"].as_str().map(String::from))
         .collect();
@@ -201,14 +203,6 @@ async fn choose_node(
         None if usable.len() == 1 => usable.pop(),
         None => original.filter(|name| usable.contains(name)),
     })
-}
-
-pub fn is_ready(node: &Value) -> bool {
-    items(&node["status"]["conditions"]).any(|it| it["type"] == "Ready" && it["status"] == "True")
-}
-
-pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
 
 pub fn data_of(time: Timestamp) -> String {

@@ -40,7 +40,7 @@ pub async fn list_backups(api: &Connection, claim: &Claim, limit: Duration) -> B
                 if repository.is_empty() && listing.backups.is_empty() {
                     adoption::note_foreign(&listing);
                 }
-                listing.held(claim.text("/spec/volumeName"))
+                listing.held(claim.text("spec.volumeName"))
             }
             Err(error) => Backups {
                 found: Vec::new(),

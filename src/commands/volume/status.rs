@@ -6,6 +6,8 @@ use http::Request;
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::{Value, json};
+use skiff_formats::json;
+use skiff_objects::Conditions;
 use skiff_protocol::names::local_volume::NODE_LABEL;
 use skiff_protocol::volume::{Relative, Status};
 use skiff_resources::local_volume::is_local;
@@ -17,7 +19,6 @@ use skiff_volume_plan::{
 use super::{
     claim::{Claim, collection},
     connection::{Connection, code},
-    restore::{is_ready, items},
     sources,
 };
 use crate::{
@@ -48,8 +49,8 @@ impl VolumeDescription {
         Self {
             claim: claim.to_string(),
             former_claim: None,
-            volume: claim.text("/spec/volumeName").into(),
-            phase: claim.text("/status/phase").into(),
+            volume: claim.text("spec.volumeName").into(),
+            phase: claim.text("status.phase").into(),
             summary: Summary::of(&inventory, &claim.to_string(), Timestamp::now()),
         }
     }
@@ -78,8 +79,12 @@ impl VolumeDescription {
         });
         let mut status = status.unwrap_or_default();
         if invalid.is_none() {
-            let node = |name: &str| items(&nodes["items"]).find(|node| node["metadata"]["name"] == name);
-            status.note_nodes(|name| node(name).map(is_ready));
+            let node = |name: &str| {
+                json::list(nodes, "items")
+                    .iter()
+                    .find(|node| node["metadata"]["name"] == name)
+            };
+            status.note_nodes(|name| node(name).map(Conditions::is_ready));
         }
         let reference = &volume["spec"]["claimRef"];
         let names = reference["namespace"].as_str().zip(reference["name"].as_str());
@@ -198,7 +203,11 @@ pub async fn run(
                 collection(api.namespace())
             };
             let list = api.get(&path).await.context("list claims")?;
-            items(&list["items"]).cloned().map(Claim::new).collect()
+            json::list(&list, "items")
+                .iter()
+                .cloned()
+                .map(Claim::new)
+                .collect()
         }
     };
     let described = stream::iter(claims).map(|claim| VolumeDescription::with_backups(api, claim));
@@ -255,11 +264,11 @@ async fn volumes(client: &kube::Client) -> Result<Vec<VolumeDescription>> {
     };
     let volumes = list(&format!("/api/v1/persistentvolumes?labelSelector={NODE_LABEL}")).await;
     let volumes = volumes.context("list PersistentVolumes")?;
-    if items(&volumes["items"]).next().is_none() {
+    if json::list(&volumes, "items").is_empty() {
         return Ok(Vec::new());
     }
     let nodes = list("/api/v1/nodes").await.context("list Nodes")?;
-    let live = items(&volumes["items"]).filter(|volume| {
+    let live = json::list(&volumes, "items").iter().filter(|volume| {
         volume["metadata"]["deletionTimestamp"].is_null() || volume["status"]["phase"] == "Bound"
     });
     Ok(live

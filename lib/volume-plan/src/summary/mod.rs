@@ -23,7 +23,8 @@ use crate::inventory::{Inventory, State};
 
 /// Annotation of a claim: the node on which its volume is to be provisioned.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+/// Annotation of a claim: the provisioner that is asked to create its volume.
+pub const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// The least [`stale_age`], however short the interval is.
 const MIN_STALE_AGE: Duration = Duration::from_secs(60);
 /// A time further in the future than this shows that two clocks differ.

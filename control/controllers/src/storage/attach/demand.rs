@@ -3,9 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use skiff_objects::PodFacts as _;
 
 use crate::{
-    machinery::{Caches, Object, pods},
+    machinery::{Caches, Object},
     storage::{
         csi::{VolumeId, bound_volume},
         volume::matching,
@@ -65,7 +66,7 @@ impl Demand {
             let Some(id) = VolumeId::of(&volume) else { continue };
             let driver = caches.csi_drivers.get("", &id.driver);
             if driver.is_none_or(|driver| driver.spec.attach_required != Some(false)) {
-                let entry = self.needs.entry(id.attachment_name(pods::node_name(pod)));
+                let entry = self.needs.entry(id.attachment_name(pod.node_name()));
                 entry
                     .or_insert(Need {
                         id,
@@ -92,9 +93,9 @@ pub fn holds_volumes(pod: &Pod) -> bool {
             ]
         })
         .flat_map(|statuses| statuses.iter().flatten());
-    matching::pod_claims(pod).next().is_some()
-        && !pods::node_name(pod).is_empty()
-        && !pods::is_terminal(pod)
+    pod.claim_names().next().is_some()
+        && !pod.node_name().is_empty()
+        && !pod.has_ended()
         && (!pod.is_terminating()
             || containers.any(|c| {
                 c.state

@@ -34,14 +34,15 @@ use super::{
 };
 use crate::{
     DeleteOptions,
-    lifecycle::{node::plan::ready, podgc::plan::has_out_of_service_taint},
+    lifecycle::podgc::plan::has_out_of_service_taint,
     machinery::{
         self, Cached, Caches, Client, Error, Object, Outcome, Queue, Worker, client::api_error,
-        podcontrol::api_message, pods, resource_of,
+        podcontrol::api_message, resource_of,
     },
 };
 use demand::{Demand, Need, holds_volumes};
 use plan::Deadlines;
+use skiff_objects::{Conditions as _, PodFacts as _};
 
 /// How long the cache may lack a VolumeAttachment from a previous leader, or from a create that timed out.
 const LATE_WRITE_WINDOW: Duration = Duration::from_secs(120);
@@ -129,8 +130,7 @@ impl Controller {
             let task = |pod: &Arc<Pod>| {
                 let mut demand = Demand::default();
                 demand.add(caches, pod);
-                (demand.has_unbound || !demand.needs.is_empty())
-                    .then(|| Task::Node(pods::node_name(pod).into()))
+                (demand.has_unbound || !demand.needs.is_empty()).then(|| Task::Node(pod.node_name().into()))
             };
             old.into_iter().chain(new).filter_map(task).collect()
         });
@@ -140,7 +140,7 @@ impl Controller {
                     (
                         plan::attached(n),
                         plan::in_use(n),
-                        ready(n),
+                        n.is_ready(),
                         has_out_of_service_taint(n),
                     )
                 })

@@ -10,14 +10,11 @@ use k8s_openapi::api::{
     core::v1::{AttachedVolume, Node},
     storage::v1::VolumeAttachment,
 };
+use skiff_objects::Conditions as _;
 use tokio::time::Instant;
 
 use super::demand::Demand;
-use crate::{
-    lifecycle::{node::plan::ready, podgc::plan::has_out_of_service_taint},
-    machinery::Object,
-    storage::csi::VolumeId,
-};
+use crate::{lifecycle::podgc::plan::has_out_of_service_taint, machinery::Object, storage::csi::VolumeId};
 
 /// How long a node that is not ready keeps a volume that it may still have mounted, as in Kubernetes.
 pub const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(6 * 60);
@@ -58,7 +55,7 @@ pub fn plan<'a>(
         let stays = match node {
             _ if needed.is_some() => true,
             Some(node) if !may_be_mounted || has_out_of_service_taint(node) => false,
-            Some(node) if ready(node) == Some("True") => true,
+            Some(node) if node.is_ready() => true,
             _ => {
                 let deadline = deadlines
                     .get(attachment.uid())

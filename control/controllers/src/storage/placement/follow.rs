@@ -4,12 +4,13 @@
 use std::{collections::HashSet, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
+use skiff_objects::{Conditions as _, PodFacts as _};
 use skiff_protocol::volume::Phase;
 use skiff_resources::local_volume::{DRAIN_FINALIZER, DRAIN_SEEN};
 use skiff_volume_plan::controller::Step;
 
 use super::{obstacle::Obstacle, pass::Pass};
-use crate::machinery::{Object, Severity, pods};
+use crate::machinery::{Object, Severity};
 
 /// How long a pod is unschedulable before its volume leaves a node that is not cordoned.
 const PENDING_DELAY: Duration = Duration::from_secs(30);
@@ -52,7 +53,7 @@ impl Pass<'_> {
             let pods = self
                 .pods_of(&group)
                 .into_iter()
-                .filter(|pod| !pods::node_name(pod).is_empty());
+                .filter(|pod| !pod.node_name().is_empty());
             found.extend(
                 pods.filter(|pod| is_copied || pod.is_terminating())
                     .map(|pod| pod.uid().to_owned()),
@@ -69,7 +70,7 @@ impl Pass<'_> {
                 && self
                     .pods_of(&[index])
                     .iter()
-                    .all(|pod| pods::node_name(pod).is_empty()));
+                    .all(|pod| pod.node_name().is_empty()));
         let is_new_drain = is_drained && volume.drain.as_deref() != Some(DRAIN_SEEN);
         let volume = &mut self.volumes[index];
         volume.drain = is_drained.then(|| DRAIN_SEEN.into());
@@ -87,7 +88,7 @@ impl Pass<'_> {
         if !is_drained
             && self.is_cordoned(&owner)
             && self.volumes[index].is_claimed()
-            && self.pods_of(&group).iter().all(|pod| pods::is_terminal(pod))
+            && self.pods_of(&group).iter().all(|pod| pod.has_ended())
         {
             let message = format!(
                 "The volume stays on the cordoned node {owner}, because it has no pod to follow; `skiff volume move` moves it"
@@ -194,8 +195,9 @@ impl Pass<'_> {
 
 /// Whether the scheduler has refused the pod, and is not making room for it.
 fn is_unschedulable(pod: &Pod) -> bool {
-    pods::node_name(pod).is_empty()
-        && pods::condition(pod, "PodScheduled")
+    pod.node_name().is_empty()
+        && pod
+            .condition("PodScheduled")
             .is_some_and(|found| found.reason.as_deref() == Some("Unschedulable"))
         && pod
             .status

@@ -37,10 +37,11 @@ use std::{
 
 use futures::future::join_all;
 use k8s_openapi::api::{
-    core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod},
+    core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodStatus},
     policy::v1::PodDisruptionBudget,
 };
 use parking_lot::Mutex;
+use skiff_objects::PodFacts as _;
 use skiff_protocol::volume::{
     REQUEST, RETENTION_PAUSED, Relative, SCAN, SETTING_KEYS, STATUS, SURVEY, Stray, awaits_confirmation,
     encode,
@@ -351,9 +352,13 @@ impl Controller {
                 _ => ("VolumeMoved", "A volume of the pod is on another node now"),
             };
             pods::set_disruption_target(&mut new, reason, message, client.time());
-        } else if !pods::is_terminal(pod) {
+        } else if !pod.has_ended() {
             // The pod's node will not report a terminal phase, which a Job waits for.
-            new.status.get_or_insert_default().phase = Some("Failed".into());
+            let status = new.status.take().unwrap_or_default();
+            new.status = Some(PodStatus {
+                phase: Some("Failed".into()),
+                ..status
+            });
         }
         client.patch(pod, &new, "status").await?;
         // A forced deletion takes two passes, so that a crash leaves no failed pod that is not being deleted.

@@ -6,12 +6,13 @@
 
 use std::time::Duration;
 
+use skiff_objects::PodFacts as _;
 use skiff_protocol::volume::{Fill, Handover, Id, Origin, Phase, Task};
 use skiff_volume_plan::controller::{self, Step, reachable_step};
 
 use super::{obstacle::Obstacle, pass::Pass, volume::Volume};
 use crate::{
-    machinery::{Object, pods},
+    machinery::Object,
     scheduler::trial::Trial,
     storage::record::{self, new_id},
 };
@@ -273,7 +274,7 @@ impl Pass<'_> {
         ) && volume
             .pods
             .iter()
-            .all(|pod| pods::node_name(pod) != owner || pods::is_terminal(pod));
+            .all(|pod| pod.node_name() != owner || pod.has_ended());
         if is_working
             && self
                 .timers

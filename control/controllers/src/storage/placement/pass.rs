@@ -8,14 +8,15 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use skiff_objects::PodFacts as _;
 use skiff_protocol::volume::{SCAN, Task};
 use skiff_support::chain;
 use skiff_volume_plan::controller::{self, Step};
 
 use super::{copies::Inventories, namespace_of, relatives::RelativeIndex, timers::Timers, volume::Volume};
 use crate::{
-    machinery::{Caches, Object, Severity, pods},
-    storage::{record, volume::matching},
+    machinery::{Caches, Object, Severity},
+    storage::record,
 };
 
 /// The interval at which a lasting problem is reported again, so that its event does not expire.
@@ -64,7 +65,7 @@ impl<'a> Pass<'a> {
             }
         }
         for pod in pods {
-            for &index in matching::pod_claims(pod).filter_map(|claim| by_claim.get(&*claim.name)) {
+            for &index in pod.claim_names().filter_map(|name| by_claim.get(&*name)) {
                 volumes[index].pods.push(pod.clone());
             }
         }
@@ -175,13 +176,10 @@ impl<'a> Pass<'a> {
         let mut found = vec![index];
         let mut next = 0;
         while let Some(&index) = found.get(next) {
-            let users = self.volumes[index]
-                .pods
-                .iter()
-                .filter(|pod| !pods::is_terminal(pod));
+            let users = self.volumes[index].pods.iter().filter(|pod| !pod.has_ended());
             for peer in users
-                .flat_map(|pod| matching::pod_claims(pod))
-                .filter_map(|claim| self.by_claim.get(&*claim.name))
+                .flat_map(|pod| pod.claim_names())
+                .filter_map(|name| self.by_claim.get(&*name))
             {
                 if !found.contains(peer) && !self.volumes[*peer].is_ephemeral() {
                     found.push(*peer);
@@ -204,7 +202,7 @@ impl<'a> Pass<'a> {
     /// Like [`Self::pods_of`], without the pods that have ended or are being deleted.
     pub fn live_pods(&self, group: &[usize]) -> Vec<Arc<Pod>> {
         let mut found = self.pods_of(group);
-        found.retain(|pod| !pods::is_terminal(pod) && !self.caches.pods.is_deleting(pod));
+        found.retain(|pod| !pod.has_ended() && !self.caches.pods.is_deleting(pod));
         found
     }
 
@@ -214,7 +212,7 @@ impl<'a> Pass<'a> {
         found.retain(|pod| {
             group
                 .iter()
-                .any(|&index| self.volumes[index].status.owner == pods::node_name(pod))
+                .any(|&index| self.volumes[index].status.owner == pod.node_name())
         });
         found
     }

@@ -7,6 +7,7 @@ use k8s_openapi::api::{
     core::v1::{Pod, PodTemplateSpec},
     policy::v1::PodDisruptionBudget,
 };
+use skiff_objects::{Conditions as _, PodFacts as _};
 use skiff_protocol::volume::{Phase, Status};
 
 use super::{obstacle::Obstacle, pass::Pass};
@@ -170,9 +171,9 @@ impl Pass<'_> {
     pub fn removals(&self, index: usize) -> Vec<(Arc<Pod>, Removal)> {
         let volume = &self.volumes[index];
         let removal = |pod: &Pod| {
-            let node = pods::node_name(pod);
+            let node = pod.node_name();
             let is_deleting = self.caches.pods.is_deleting(pod);
-            if node.is_empty() || (pods::is_terminal(pod) && !is_deleting) {
+            if node.is_empty() || (pod.has_ended() && !is_deleting) {
                 return None;
             }
             if node == volume.status.owner {
@@ -194,7 +195,7 @@ impl Pass<'_> {
             {
                 return None;
             }
-            if !is_deleting && pods::phase(pod) != "Running" && self.check_replaceable(pod).is_err() {
+            if !is_deleting && pod.phase() != "Running" && self.check_replaceable(pod).is_err() {
                 None
             } else if self.is_ready(node) {
                 (!is_deleting).then_some(Removal::Delete)
@@ -226,7 +227,7 @@ fn has_reported_dispute(status: &Status) -> bool {
 
 /// Whether a pod has got beyond the wait for its volumes. One that still waits starts on the new data.
 fn has_volumes(pod: &Pod) -> bool {
-    if pods::is_ready(pod) {
+    if pod.is_ready() {
         return true;
     }
     pods::container_statuses(pod).any(|container| {
@@ -241,9 +242,7 @@ fn cost(budget: &PodDisruptionBudget, evicted: &[Arc<Pod>]) -> i32 {
     evicted
         .iter()
         .map(|pod| {
-            i32::from(
-                pods::is_ready(pod) && wanted.is_some_and(|wanted| selector::matches(wanted, pod.labels())),
-            )
+            i32::from(pod.is_ready() && wanted.is_some_and(|wanted| selector::matches(wanted, pod.labels())))
         })
         .sum()
 }

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use serde::Deserialize as _;
+use skiff_objects::PodFacts as _;
 use skiff_resources::kinds::persistent_volume_claim::PROTECTION_FINALIZER;
 
 use super::{finalizer, matching, unused};
 use crate::machinery::{
-    self, Client, Error, Key, Object, Outcome, Queue, Worker, client::api_error, listen, pods, resource_of,
+    self, Client, Error, Key, Object, Outcome, Queue, Worker, client::api_error, listen, resource_of,
 };
 
 /// The controller of the `kubernetes.io/pvc-protection` finalizer.
@@ -93,7 +94,7 @@ fn is_shut_down(pod: &Pod) -> bool {
 /// Whether the pod blocks the claim's deletion. A shut-down pod does not block a claim that it owns, because
 /// in a foreground deletion it waits for that claim.
 fn holds(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
-    !pods::node_name(pod).is_empty()
+    !pod.node_name().is_empty()
         && matching::uses(pod, claim)
         && !(is_shut_down(pod) && matching::is_controlled_by(claim, pod))
 }

@@ -7,10 +7,11 @@ use k8s_openapi::{
     api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimTemplate, Pod},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use skiff_objects::PodFacts as _;
 use skiff_support::chain;
 
 use super::matching;
-use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Severity, Worker, listen, pods};
+use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Severity, Worker, listen};
 
 /// The controller. Its keys are pods.
 pub struct Controller {
@@ -52,7 +53,7 @@ impl Controller {
     async fn reconcile(&self, key: Key) -> Outcome {
         let caches = &self.client.caches;
         let pod = caches.pods.get_key(&key);
-        let Some(pod) = pod.filter(|pod| !pod.is_terminating() && !pods::is_terminal(pod)) else {
+        let Some(pod) = pod.filter(|pod| !pod.is_terminating() && !pod.has_ended()) else {
             return Ok(None);
         };
         for used in matching::pod_claims(&pod) {

@@ -12,18 +12,16 @@ use k8s_openapi::{
     },
     apimachinery::pkg::api::resource,
 };
+use skiff_objects::{PodFacts as _, ephemeral_claim_name};
 use skiff_protocol::names::class_alias::ANNOTATION as ALIAS_MARK;
 use skiff_resources::{class_alias, kinds::persistent_volume::CLASS_ANNOTATION, quantity::Quantity};
+pub use skiff_volume_plan::summary::{SELECTED_NODE, STORAGE_PROVISIONER};
 
 use crate::{
     machinery::{Caches, Key, Object, selector},
     storage::record::is_ours,
 };
 
-/// Annotation of a claim: the node that the scheduler chose for its first pod.
-pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// Annotation of a claim: the provisioner that is asked to create its volume.
-pub const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// [`STORAGE_PROVISIONER`] as older provisioners spell it.
 pub const BETA_STORAGE_PROVISIONER: &str = "volume.beta.kubernetes.io/storage-provisioner";
 /// Annotation of a volume: the provisioner that created it, and that deletes it.
@@ -292,7 +290,7 @@ pub fn pod_claims(pod: &Pod) -> impl Iterator<Item = PodClaim<'_>> {
         }),
         None => Some(PodClaim {
             template: Some(volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?),
-            name: format!("{}-{}", pod.name(), volume.name).into(),
+            name: ephemeral_claim_name(pod.name(), &volume.name).into(),
         }),
     })
 }
@@ -311,10 +309,7 @@ pub fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
 }
 
 pub fn claim_keys(pod: &Pod) -> Vec<Key> {
-    let claims = pod_claims(pod);
-    claims
-        .map(|claim| Key::new(pod.namespace(), claim.name))
-        .collect()
+    Vec::from_iter(pod.claim_names().map(|name| Key::new(pod.namespace(), name)))
 }
 
 /// Whether the claim is to start from a backup.

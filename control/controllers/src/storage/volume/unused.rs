@@ -9,9 +9,10 @@ use std::{
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimCondition, Pod};
 use parking_lot::Mutex;
+use skiff_objects::PodFacts as _;
 
 use super::matching;
-use crate::machinery::{Caches, Client, Key, Object, Outcome, pods};
+use crate::machinery::{Caches, Client, Key, Object, Outcome};
 
 const UNUSED: &str = "Unused";
 
@@ -27,7 +28,7 @@ pub struct Users(Mutex<HashMap<Key, HashSet<Key>>>);
 impl Users {
     /// Notes a change of a pod. Returns the claims that the pod has begun or ceased to use.
     pub fn note(&self, old: Option<&Pod>, new: Option<&Pod>) -> Vec<Key> {
-        let [old, new] = [old, new].map(|pod| pod.filter(|pod| !pods::is_terminal(pod)));
+        let [old, new] = [old, new].map(|pod| pod.filter(|pod| !pod.has_ended()));
         if old.map(Object::uid) == new.map(Object::uid) {
             return Vec::new();
         }
@@ -46,7 +47,7 @@ impl Users {
         let mut users = self.0.lock();
         let known = users.remove(claim).into_iter().flatten();
         let mut found = Vec::from_iter(known.filter_map(|key| caches.pods.get_key(&key)));
-        found.retain(|pod| !pods::is_terminal(pod) && matching::claim_keys(pod).contains(claim));
+        found.retain(|pod| !pod.has_ended() && matching::claim_keys(pod).contains(claim));
         if !found.is_empty() {
             users.insert(claim.clone(), found.iter().map(|pod| pod.key()).collect());
         }

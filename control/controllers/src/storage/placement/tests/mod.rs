@@ -5,6 +5,7 @@ mod world;
 
 use k8s_openapi::api::{apps::v1::StatefulSet, storage::v1::StorageClass};
 use serde_json::{Value, json};
+use skiff_objects::{Conditions as _, PodFacts as _};
 use skiff_protocol::volume::*;
 use skiff_resources::local_volume::*;
 
@@ -415,7 +416,7 @@ async fn clones_reach_the_selected_node_before_their_pod() {
         [
             &world.status("c").owner,
             &world.status("d").owner,
-            pods::node_name(&world.get("reader"))
+            world.get::<Pod>("reader").node_name()
         ],
         ["n3"; 3]
     );
@@ -457,7 +458,7 @@ async fn a_restore_takes_no_existing_volume() {
     world.run(1).await;
     world.add_pod("reader", pod_spec(&["c"]));
     world.run(1).await;
-    assert!(record::is_ours(&world.volume("c").unwrap()) && pods::is_ready(&world.get("reader")));
+    assert!(record::is_ours(&world.volume("c").unwrap()) && world.get::<Pod>("reader").is_ready());
 }
 
 fn fail(report: &mut Report, task: Task, id: Option<Id>) {

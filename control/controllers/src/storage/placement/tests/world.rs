@@ -100,7 +100,7 @@ impl World {
         [
             self.status("a").owner,
             self.status("b").owner,
-            pods::node_name(&self.get("db-0")).into(),
+            self.get::<Pod>("db-0").node_name().into(),
         ]
     }
 
@@ -166,7 +166,7 @@ impl World {
             for pod in api
                 .all::<Pod>()
                 .iter()
-                .filter(|pod| pod.is_terminating() && !self.down.contains(&pods::node_name(pod)))
+                .filter(|pod| pod.is_terminating() && !self.down.contains(&pod.node_name()))
             {
                 api.remove::<Pod>(
                     "default",
@@ -214,7 +214,7 @@ impl World {
         let claim = matching::claim_ref(volume).unwrap().name.clone().unwrap();
         let is_held = || {
             self.cluster.api.all::<Pod>().iter().any(|pod| {
-                pods::node_name(pod) == status.owner
+                pod.node_name() == status.owner
                     && !pod.is_terminating()
                     && matching::pod_claims(pod).any(|used| used.name == claim)
             })

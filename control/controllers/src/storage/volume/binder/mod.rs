@@ -15,9 +15,10 @@ use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim},
     storage::v1::StorageClass,
 };
+use skiff_objects::{Conditions as _, PodFacts as _};
 
 use super::matching::{self, claim_ref, volume_name};
-use crate::machinery::{self, Caches, Client, Key, Object, Outcome, Queue, Severity, Worker, listen, pods};
+use crate::machinery::{self, Caches, Client, Key, Object, Outcome, Queue, Severity, Worker, listen};
 use crate::storage::{localvolume, snapshot};
 
 /// The binder. A key with a namespace is a claim, one without is a volume.
@@ -88,8 +89,7 @@ impl Controller {
         });
         listen::related(caches, &queue, |_, _, pod| {
             // Only for the `WaitForPodScheduled` event.
-            let stuck =
-                pod.filter(|p| pods::condition(p, "PodScheduled").is_some_and(|c| c.status == "False"));
+            let stuck = pod.filter(|pod| pod.has_condition("PodScheduled", "False"));
             stuck.map(matching::claim_keys).unwrap_or_default()
         });
         Self { client, queue }
@@ -117,8 +117,8 @@ impl Controller {
         };
         let unscheduled_pods = || {
             let pods = caches.pods.in_namespace(claim.namespace());
-            let waiting = pods.iter().filter(|pod| pods::node_name(pod).is_empty());
-            let users = waiting.filter(|pod| !pods::is_terminal(pod) && matching::uses(pod, &claim));
+            let waiting = pods.iter().filter(|pod| pod.node_name().is_empty());
+            let users = waiting.filter(|pod| !pod.has_ended() && matching::uses(pod, &claim));
             users.map(|pod| pod.name().to_owned()).collect()
         };
         let class = matching::class_named(caches, matching::claim_class(&claim));
