@@ -3,10 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use async_trait::async_trait;
-use k8s_openapi::api::core::v1::{
-    Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Volume,
-};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec};
 use kube::{Api, ResourceExt as _};
 use rustix::fs::{Mode, OFlags};
 use skiff_objects::ephemeral_claim_name;
@@ -22,46 +19,33 @@ use crate::{
     hostpath,
     ids::IdRanges,
     nfs,
-    plugin::{self, Origin, Plugin, ReadyVolume, Request, Teardown},
+    plugin::{self, Origin, ReadyVolume, Request, Teardown},
     provisioned::{self, admit},
 };
 
-pub(super) struct Claim;
+pub(super) async fn set_up(request: &Request<'_>) -> Result<ReadyVolume, Error> {
+    let (claim, read_only) = match &request.volume.persistent_volume_claim {
+        Some(source) => (source.claim_name.clone(), source.read_only == Some(true)),
+        None => (
+            ephemeral_claim_name(pod::name(request.pod), &request.volume.name),
+            false,
+        ),
+    };
+    let volume = bound_volume(request, claim.clone()).await?;
+    let mut ready = mount(request, claim, &volume, read_only).await?;
+    ready.group = usable_group(request, &volume);
+    Ok(ready)
+}
 
-#[async_trait]
-impl Plugin for Claim {
-    fn name(&self) -> &'static str {
-        "claim"
-    }
-
-    fn serves(&self, volume: &Volume) -> bool {
-        volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some()
-    }
-
-    async fn set_up(&self, request: &Request<'_>) -> Result<ReadyVolume, Error> {
-        let (claim, read_only) = match &request.volume.persistent_volume_claim {
-            Some(source) => (source.claim_name.clone(), source.read_only == Some(true)),
-            None => (
-                ephemeral_claim_name(pod::name(request.pod), &request.volume.name),
-                false,
-            ),
-        };
-        let volume = bound_volume(request, claim.clone()).await?;
-        let mut ready = mount(request, claim, &volume, read_only).await?;
-        ready.group = usable_group(request, &volume);
-        Ok(ready)
-    }
-
-    async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error> {
-        nfs::release(volume).await?;
-        let Some(name) = volume.record.handle.clone() else {
-            return Ok(());
-        };
-        let run_dir = volume.run_dir.to_owned();
-        unblock(move || holds::release(&run_dir, &name))
-            .await
-            .map_err(Error::Remove)
-    }
+pub(super) async fn tear_down(volume: &Teardown<'_>) -> Result<(), Error> {
+    nfs::release(volume).await?;
+    let Some(name) = volume.record.handle.clone() else {
+        return Ok(());
+    };
+    let run_dir = volume.run_dir.to_owned();
+    unblock(move || holds::release(&run_dir, &name))
+        .await
+        .map_err(Error::Remove)
 }
 
 /// Makes the volume that is bound to `claim` ready for a pod.
@@ -93,7 +77,7 @@ async fn mount(
         .iter()
         .flatten()
         .any(|mode| mode == "ReadWriteOncePod");
-    request.save_record(&Claim, Some(&name)).await?;
+    request.save_record(plugin::CLAIM, Some(&name)).await?;
     let options = annotations::bind_options(volume);
     let has_read_only_option = options.iter().any(|option| option == mount_options::READ_ONLY);
     let path = if is_provisioned {

@@ -4,7 +4,7 @@ use std::{path::PathBuf, sync::Arc};
 
 use async_trait::async_trait;
 use k8s_openapi::{
-    api::core::v1::{Container, PersistentVolumeSpec, Pod, ServiceAccountTokenProjection, Volume},
+    api::core::v1::{Container, PersistentVolumeSpec, Pod, ServiceAccountTokenProjection},
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use skiff_csi::{Hooks, Token, Usage};
@@ -18,35 +18,16 @@ use crate::{
     local::stats::Sample,
     mounted::{BindError, Mounted},
     payload,
-    plugin::{Plugin, ReadyVolume, Request, Teardown},
+    plugin::{ReadyVolume, Request},
 };
 
-pub(super) struct InlineCsi;
-
-#[async_trait]
-impl Plugin for InlineCsi {
-    fn name(&self) -> &'static str {
-        "csi"
-    }
-
-    fn serves(&self, volume: &Volume) -> bool {
-        volume.csi.is_some()
-    }
-
-    async fn set_up(&self, request: &Request<'_>) -> Result<ReadyVolume, Error> {
-        let source = request.volume.csi.clone().unwrap_or_default();
-        let hooks = PodVolume::new(request, None);
-        let wanted = skiff_csi::Request::inline(Arc::clone(&hooks.pod), &request.volume.name, &source, hooks);
-        let path = request.context.csi.publish(wanted, request.leaving).await?;
-        let read_only = source.read_only == Some(true);
-        Ok(ReadyVolume::new(path, read_only))
-    }
-
-    /// Does nothing, because the pod's directories hold nothing of a CSI volume. See
-    /// [`crate::Volumes::unpublish`].
-    async fn tear_down(&self, _: &Teardown<'_>) -> Result<(), Error> {
-        Ok(())
-    }
+pub(super) async fn set_up(request: &Request<'_>) -> Result<ReadyVolume, Error> {
+    let source = request.volume.csi.clone().unwrap_or_default();
+    let hooks = PodVolume::new(request, None);
+    let wanted = skiff_csi::Request::inline(Arc::clone(&hooks.pod), &request.volume.name, &source, hooks);
+    let path = request.context.csi.publish(wanted, request.leaving).await?;
+    let read_only = source.read_only == Some(true);
+    Ok(ReadyVolume::new(path, read_only))
 }
 
 /// Publishes the PersistentVolume `name`, and returns its directory or device.

@@ -6,8 +6,7 @@ use std::{
     path::Path,
 };
 
-use async_trait::async_trait;
-use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Volume};
+use k8s_openapi::api::core::v1::EmptyDirVolumeSource;
 use skiff_pod_spec::{huge_pages, quantity, resources};
 use tracing::warn;
 
@@ -15,38 +14,21 @@ use crate::{
     error::Error,
     fs::{mount_in_memory, resident_tmpfs},
     fsgroup::FsGroup,
-    plugin::{Plugin, ReadyVolume, Request, Teardown},
+    plugin::{ReadyVolume, Request},
 };
 
-pub(super) struct EmptyDir;
-
-#[async_trait]
-impl Plugin for EmptyDir {
-    fn name(&self) -> &'static str {
-        "emptyDir"
-    }
-
-    fn serves(&self, volume: &Volume) -> bool {
-        volume.empty_dir.is_some()
-    }
-
-    async fn set_up(&self, request: &Request<'_>) -> Result<ReadyVolume, Error> {
-        let source = request.volume.empty_dir.clone().unwrap_or_default();
-        let path = request.scratch_dir();
-        let medium = Medium::of(request, source.medium.as_deref().unwrap_or_default())?;
-        let group = FsGroup::of(request.pod).map(|group| group.gid);
-        let dir = path.clone();
-        request
-            .on_pod_dir(move || empty_dir(&dir, &source, group, medium))
-            .await?;
-        let path = crate::propagation::confine(request, path).await?;
-        let read_only = false;
-        Ok(ReadyVolume::new(path, read_only))
-    }
-
-    async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error> {
-        volume.unmount_scratch_dir().await
-    }
+pub(super) async fn set_up(request: &Request<'_>) -> Result<ReadyVolume, Error> {
+    let source = request.volume.empty_dir.clone().unwrap_or_default();
+    let path = request.scratch_dir();
+    let medium = Medium::of(request, source.medium.as_deref().unwrap_or_default())?;
+    let group = FsGroup::of(request.pod).map(|group| group.gid);
+    let dir = path.clone();
+    request
+        .on_pod_dir(move || empty_dir(&dir, &source, group, medium))
+        .await?;
+    let path = crate::propagation::confine(request, path).await?;
+    let read_only = false;
+    Ok(ReadyVolume::new(path, read_only))
 }
 
 /// The storage behind an emptyDir.

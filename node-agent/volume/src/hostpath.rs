@@ -9,8 +9,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use async_trait::async_trait;
-use k8s_openapi::api::core::v1::{HostPathVolumeSource, Volume};
+use k8s_openapi::api::core::v1::HostPathVolumeSource;
 use skiff_host_paths::{Create, HostPaths, is_above_kubelet_paths};
 use skiff_support::{chain, remedy::shell_word};
 use skiff_tasks::offload::on_path;
@@ -19,41 +18,23 @@ use tracing::debug;
 use crate::{
     error::Error,
     ids::HostIds,
-    plugin::{Origin, Plugin, ReadyVolume, Request, Teardown},
+    plugin::{Origin, ReadyVolume, Request},
 };
 
 /// The time within which pods see a new entry of a mirrored directory.
 const MIRROR_PERIOD: Duration = Duration::from_secs(2);
 
-pub(super) struct HostPath;
-
-#[async_trait]
-impl Plugin for HostPath {
-    fn name(&self) -> &'static str {
-        "hostPath"
+pub(super) async fn set_up(request: &Request<'_>) -> Result<ReadyVolume, Error> {
+    let source = request.volume.host_path.clone().unwrap_or_default();
+    let path = prepare(request, &source).await?;
+    if request.is_bidirectional() {
+        warn_unless_shared(request, &path).await?;
     }
-
-    fn serves(&self, volume: &Volume) -> bool {
-        volume.host_path.is_some()
-    }
-
-    async fn set_up(&self, request: &Request<'_>) -> Result<ReadyVolume, Error> {
-        let source = request.volume.host_path.clone().unwrap_or_default();
-        let path = prepare(request, &source).await?;
-        if request.is_bidirectional() {
-            warn_unless_shared(request, &path).await?;
-        }
-        let read_only = is_read_only(request, &path).await?;
-        Ok(ReadyVolume {
-            origin: Origin::HostPath,
-            ..ReadyVolume::new(path, read_only)
-        })
-    }
-
-    /// Containers bind the host's path directly, so there is nothing to undo.
-    async fn tear_down(&self, _volume: &Teardown<'_>) -> Result<(), Error> {
-        Ok(())
-    }
+    let read_only = is_read_only(request, &path).await?;
+    Ok(ReadyVolume {
+        origin: Origin::HostPath,
+        ..ReadyVolume::new(path, read_only)
+    })
 }
 
 /// Returns whether a place is on a read-only mount of the node.

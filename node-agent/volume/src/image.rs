@@ -2,8 +2,7 @@
 
 use std::fs;
 
-use async_trait::async_trait;
-use k8s_openapi::api::core::v1::{Container, Volume};
+use k8s_openapi::api::core::v1::Container;
 use rustix::mount::{MountFlags, mount_remount};
 use skiff_image_pull::{PullFailure, Source};
 use skiff_pod_spec::pod;
@@ -11,60 +10,41 @@ use skiff_sys::mount_point::is_mount_point;
 
 use crate::{
     error::Error,
-    plugin::{Plugin, ReadyVolume, Request, Teardown},
+    plugin::{ReadyVolume, Request},
 };
 
-pub(super) struct ImageVolume;
-
-#[async_trait]
-impl Plugin for ImageVolume {
-    fn name(&self) -> &'static str {
-        "image"
-    }
-
-    fn serves(&self, volume: &Volume) -> bool {
-        volume.image.is_some()
-    }
-
-    async fn set_up(&self, request: &Request<'_>) -> Result<ReadyVolume, Error> {
-        let path = request.scratch_dir();
-        let target = path.clone();
-        let is_mounted = request.on_pod_dir(move || {
-            fs::create_dir_all(&target).map_err(Error::io("create", &target))?;
-            is_mount_point(&target).map_err(Error::io("inspect", &target))
-        });
-        // A pod keeps the image that it started with.
-        let image = match is_mounted.await? {
-            true => None,
-            false => Some(pull(request).await?),
-        };
-        let dir = request.dirs.data.join("image-volumes").join(&request.volume.name);
-        let target = path.clone();
-        let userxattr = request.context.config.rootless;
-        let mount = move || {
-            if let Some(image) = image {
-                // overlayfs needs two directories, and an image may have one layer. The upper one stays
-                // empty.
-                let upper = dir.join("upper");
-                let work = dir.join("work");
-                fs::create_dir_all(&upper)
-                    .and_then(|()| fs::create_dir_all(&work))
-                    .and_then(|()| {
-                        skiff_runtime::mount_overlay(&target, &image.layers, &upper, &work, userxattr)
-                    })
-                    .map_err(Error::io("mount an image at", &target))?;
-            }
-            let flags = MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
-            mount_remount(&target, flags, "").map_err(|errno| Error::io("remount", &target)(errno.into()))
-        };
-        request.on_pod_dir(mount).await?;
-        let read_only = true;
-        Ok(ReadyVolume::new(path, read_only))
-    }
-
-    async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error> {
-        volume.unmount_scratch_dir().await
-    }
+pub(super) async fn set_up(request: &Request<'_>) -> Result<ReadyVolume, Error> {
+    let path = request.scratch_dir();
+    let target = path.clone();
+    let is_mounted = request.on_pod_dir(move || {
+        fs::create_dir_all(&target).map_err(Error::io("create", &target))?;
+        is_mount_point(&target).map_err(Error::io("inspect", &target))
+    });
+    // A pod keeps the image that it started with.
+    let image = match is_mounted.await? {
+        true => None,
+        false => Some(pull(request).await?),
+    };
+    let dir = request.dirs.data.join("image-volumes").join(&request.volume.name);
+    let target = path.clone();
+    let userxattr = request.context.config.rootless;
+    let mount = move || {
+        if let Some(image) = image {
+            // overlayfs needs two directories, and an image may have one layer. The upper one stays
+            // empty.
+            let upper = dir.join("upper");
+            let work = dir.join("work");
+            fs::create_dir_all(&upper)
+                .and_then(|()| fs::create_dir_all(&work))
+                .and_then(|()| skiff_runtime::mount_overlay(&target, &image.layers, &upper, &work, userxattr))
+                .map_err(Error::io("mount an image at", &target))?;
+        }
+        let flags = MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
+        mount_remount(&target, flags, "").map_err(|errno| Error::io("remount", &target)(errno.into()))
+    };
+    request.on_pod_dir(mount).await?;
+    let read_only = true;
+    Ok(ReadyVolume::new(path, read_only))
 }
 
 /// Finds or pulls the image like that of a container. Events name the first container that mounts the volume.

@@ -37,7 +37,6 @@ mod nfs;
 mod objects;
 mod payload;
 mod plugin;
-mod plugins;
 mod projected;
 mod propagation;
 mod provisioned;

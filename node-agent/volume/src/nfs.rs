@@ -7,8 +7,7 @@
 
 use std::{ffi::OsStr, fs, io, net::Ipv6Addr, process::Stdio, sync::LazyLock, time::Duration};
 
-use async_trait::async_trait;
-use k8s_openapi::api::core::v1::{Container, NFSVolumeSource, Pod, Volume};
+use k8s_openapi::api::core::v1::{Container, NFSVolumeSource, Pod};
 use rustix::fs::{Mode, OFlags, open};
 use skiff_pod_spec::{PodDirs, dirs::SCRATCH};
 use skiff_protocol::volume::mount_options::{READ_ONLY, split};
@@ -20,7 +19,7 @@ use crate::{
     error::Error,
     fs::{unblock, unmount},
     mounted::Mounted,
-    plugin::{Plugin, ReadyVolume, Request, Teardown},
+    plugin::{ReadyVolume, Request, Teardown},
 };
 
 const HELPER: &str = "mount.nfs";
@@ -53,27 +52,10 @@ pub enum NfsError {
     NotMounted,
 }
 
-pub(super) struct Nfs;
-
-#[async_trait]
-impl Plugin for Nfs {
-    fn name(&self) -> &'static str {
-        "nfs"
-    }
-
-    fn serves(&self, volume: &Volume) -> bool {
-        volume.nfs.is_some()
-    }
-
-    async fn set_up(&self, request: &Request<'_>) -> Result<ReadyVolume, Error> {
-        let source = request.volume.nfs.clone().unwrap_or_default();
-        let read_only = false;
-        mount(request, &source, "", read_only).await
-    }
-
-    async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error> {
-        release(volume).await
-    }
+pub(super) async fn set_up(request: &Request<'_>) -> Result<ReadyVolume, Error> {
+    let source = request.volume.nfs.clone().unwrap_or_default();
+    let read_only = false;
+    mount(request, &source, "", read_only).await
 }
 
 /// Mounts an export at the volume's scratch directory, unless it is mounted.

@@ -1,18 +1,30 @@
-//! The [`Plugin`] trait, which each kind of volume implements.
+//! Passes each volume to the module for its kind, which saved records call its *plugin*.
 
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use async_trait::async_trait;
+use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use skiff_objects::PodFacts as _;
 use skiff_pod_spec::{PodDirs, dirs::SCRATCH};
 use skiff_tasks::offload;
 use tokio_util::sync::CancellationToken;
 
-use crate::{bind::Propagation, context::Context, error::Error, fs::unmount, record::Record};
+use crate::{
+    bind::Propagation,
+    claim,
+    context::Context,
+    csi, emptydir,
+    error::Error,
+    fs::unmount,
+    hostpath, image, nfs, payload, projected,
+    record::{self, Record},
+};
+
+/// The plugin of PersistentVolumeClaims and generic ephemeral volumes.
+pub(super) const CLAIM: &str = "claim";
 
 /// One volume of one pod.
 pub(super) struct Request<'a> {
@@ -50,10 +62,10 @@ impl Request<'_> {
 
     /// Saves the volume's record. A plugin that needs a `handle` for its teardown saves it before the step
     /// that is to be undone.
-    pub async fn save_record(&self, plugin: &dyn Plugin, handle: Option<&str>) -> Result<(), Error> {
+    pub async fn save_record(&self, plugin: &str, handle: Option<&str>) -> Result<(), Error> {
         let dir = self.dirs.data.clone();
         let name = self.volume.name.clone();
-        let mut record = Record::new(plugin.name(), handle);
+        let mut record = Record::new(plugin, handle);
         record.namespace = skiff_pod_spec::pod::namespace(self.pod).to_owned();
         self.on_pod_dir(move || record.save(&dir, &name)).await
     }
@@ -120,41 +132,54 @@ pub(super) struct Teardown<'a> {
     pub record: &'a Record,
 }
 
-impl Teardown<'_> {
-    /// Unmounts [`Request::scratch_dir`], if anything is mounted there.
-    pub async fn unmount_scratch_dir(&self) -> Result<(), Error> {
-        let dir = self.data_dir.join(SCRATCH).join(self.name);
-        offload::blocking(move || unmount(&dir))
-            .await
-            .map_err(Error::Remove)
-    }
+/// Records a volume, and prepares it. Runs again after a failure, and for running pods after each start of
+/// the agent. Plugins do their file operations through [`Request::on_pod_dir`] or [`Request::on_host_path`].
+pub(super) async fn set_up(request: &Request<'_>) -> Result<ReadyVolume, Error> {
+    let volume = request.volume;
+    // The futures are boxed, so that no volume pays for the size of another kind's.
+    let (plugin, ready) = if payload::is_payload(volume) {
+        // The teardown finds a mount at the scratch directory without a record.
+        return projected::set_up(request).boxed().await;
+    } else if volume.empty_dir.is_some() {
+        ("emptyDir", emptydir::set_up(request).boxed())
+    } else if volume.host_path.is_some() {
+        ("hostPath", hostpath::set_up(request).boxed())
+    } else if volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some() {
+        (CLAIM, claim::set_up(request).boxed())
+    } else if volume.image.is_some() {
+        ("image", image::set_up(request).boxed())
+    } else if volume.nfs.is_some() {
+        ("nfs", nfs::set_up(request).boxed())
+    } else if volume.csi.is_some() {
+        ("csi", csi::set_up(request).boxed())
+    } else {
+        return Err(unsupported(volume));
+    };
+    request.save_record(plugin, None).await?;
+    ready.await
 }
 
-/// A kind of volume.
-#[async_trait]
-pub(super) trait Plugin: Sync {
-    /// Returns the plugin's name in saved records, which never changes.
-    fn name(&self) -> &'static str;
-
-    /// Returns whether `volume` is of this kind.
-    fn serves(&self, volume: &Volume) -> bool;
-
-    /// Returns whether the teardown needs a record. A mount at [`Request::scratch_dir`] is found without one.
-    fn needs_record(&self) -> bool {
-        true
+/// Undoes [`set_up`], also one that failed or was interrupted at any step. Idempotent.
+///
+/// # Errors
+/// After an error, the caller keeps the record and the pod's directory, reports the error and tries again.
+pub(super) async fn tear_down(volume: &Teardown<'_>) -> Result<(), Error> {
+    match volume.record.plugin.as_str() {
+        "emptyDir" | "image" | "projected" => {
+            let dir = volume.data_dir.join(SCRATCH).join(volume.name);
+            offload::blocking(move || unmount(&dir))
+                .await
+                .map_err(Error::Remove)
+        }
+        // The pod's directories hold nothing of these. `Volumes::unpublish` releases a CSI volume.
+        "hostPath" | "csi" => Ok(()),
+        "nfs" => nfs::release(volume).boxed().await,
+        CLAIM => claim::tear_down(volume).boxed().await,
+        unknown => Err(Error::UnknownPlugin {
+            record: record::path(volume.data_dir, volume.name),
+            plugin: unknown.into(),
+        }),
     }
-
-    /// Prepares a volume. Runs again after a failure, and for running pods after each start of the agent. Any
-    /// record of the volume exists by then. File operations go through [`Request::on_pod_dir`] or
-    /// [`Request::on_host_path`].
-    async fn set_up(&self, request: &Request<'_>) -> Result<ReadyVolume, Error>;
-
-    /// Undoes [`Plugin::set_up`], also one that failed or was interrupted at any step. Idempotent.
-    ///
-    /// # Errors
-    /// After an error, the caller keeps the record and the pod's directory, reports the error and tries
-    /// again.
-    async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error>;
 }
 
 /// Builds the error for a pod's volume or a PersistentVolume's spec with a source that no plugin serves.

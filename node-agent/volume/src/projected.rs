@@ -2,7 +2,6 @@
 
 use std::{fs, sync::Arc, time::Duration};
 
-use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use skiff_pod_spec::{dirs::SCRATCH, pod::uid};
 use skiff_support::chain;
@@ -20,63 +19,42 @@ use crate::{
     fsgroup::FsGroup,
     objects::Freshness,
     payload,
-    plugin::{Plugin, ReadyVolume, Request, Teardown},
+    plugin::{ReadyVolume, Request},
 };
 
 /// The pause after a requested update. It bounds the API requests that a pod causes by changing all the time.
 const WAKE_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(super) struct Projected;
-
-#[async_trait]
-impl Plugin for Projected {
-    fn name(&self) -> &'static str {
-        "projected"
-    }
-
-    fn serves(&self, volume: &Volume) -> bool {
-        payload::is_payload(volume)
-    }
-
-    fn needs_record(&self) -> bool {
-        false
-    }
-
-    async fn set_up(&self, request: &Request<'_>) -> Result<ReadyVolume, Error> {
-        let path = request.scratch_dir();
-        let Request {
-            context,
-            pod,
-            volume,
-            fields,
-            ..
-        } = *request;
-        let files = payload::collect(context, pod, volume, fields, Freshness::Latest);
-        let (files, bytes) = request
-            .leaving
-            .run_until_cancelled(files)
-            .await
-            .ok_or(Error::PodEnded)??;
-        let dir = path.clone();
-        let group = fs_group(request.pod);
-        let is_secret = payload::is_secret(request.volume);
-        let write = move || {
-            fs::create_dir_all(&dir).map_err(Error::io("create", &dir))?;
-            if is_secret {
-                resident_tmpfs(&dir, None, 0o755).map_err(Error::io("mount tmpfs at", &dir))?;
-            }
-            atomic::write(&dir, &files, group).map_err(Error::io("write to", &dir))
-        };
-        request.on_pod_dir(write).await?;
-        context.space.settle(uid(pod), &volume.name, bytes);
-        let read_only = true;
-        let path = crate::propagation::confine(request, path).await?;
-        Ok(ReadyVolume::new(path, read_only))
-    }
-
-    async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error> {
-        volume.unmount_scratch_dir().await
-    }
+pub(super) async fn set_up(request: &Request<'_>) -> Result<ReadyVolume, Error> {
+    let path = request.scratch_dir();
+    let Request {
+        context,
+        pod,
+        volume,
+        fields,
+        ..
+    } = *request;
+    let files = payload::collect(context, pod, volume, fields, Freshness::Latest);
+    let (files, bytes) = request
+        .leaving
+        .run_until_cancelled(files)
+        .await
+        .ok_or(Error::PodEnded)??;
+    let dir = path.clone();
+    let group = fs_group(request.pod);
+    let is_secret = payload::is_secret(request.volume);
+    let write = move || {
+        fs::create_dir_all(&dir).map_err(Error::io("create", &dir))?;
+        if is_secret {
+            resident_tmpfs(&dir, None, 0o755).map_err(Error::io("mount tmpfs at", &dir))?;
+        }
+        atomic::write(&dir, &files, group).map_err(Error::io("write to", &dir))
+    };
+    request.on_pod_dir(write).await?;
+    context.space.settle(uid(pod), &volume.name, bytes);
+    let read_only = true;
+    let path = crate::propagation::confine(request, path).await?;
+    Ok(ReadyVolume::new(path, read_only))
 }
 
 /// The task that keeps a pod's volumes of this kind up to date, until it is dropped.

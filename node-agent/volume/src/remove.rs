@@ -17,8 +17,8 @@ use crate::{
     exposed,
     fs::{list, unblock, unmount},
     holds,
-    plugin::Teardown,
-    plugins, propagation,
+    plugin::{self, Teardown},
+    propagation,
     record::Record,
 };
 
@@ -107,7 +107,7 @@ async fn tear_down_recorded(data_dir: &Path, run_dir: &Path) -> Result<(), Error
     for (name, record) in records {
         let torn_down = match record {
             Ok(record) => {
-                plugins::tear_down(&Teardown {
+                plugin::tear_down(&Teardown {
                     data_dir,
                     run_dir,
                     name: &name,

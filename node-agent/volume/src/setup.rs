@@ -13,8 +13,7 @@ use crate::{
     files::Fields,
     fs::tmpfs,
     mounted::Mounted,
-    plugin::{ReadyVolume, Request},
-    plugins,
+    plugin::{self, ReadyVolume, Request},
 };
 
 /// Size of the `/dev/shm` that the containers of a pod share. Source: the default of container engines.
@@ -76,7 +75,7 @@ pub(crate) async fn set_up(
 
 async fn set_up_one(request: Request<'_>) -> Result<(String, ReadyVolume), SetUpFailure> {
     let name = request.volume.name.clone();
-    let ready = plugins::set_up(&request).await.map_err(|error| SetUpFailure {
+    let ready = plugin::set_up(&request).await.map_err(|error| SetUpFailure {
         message: format!(
             "MountVolume.SetUp failed for volume \"{name}\" : {}",
             chain(&error)
