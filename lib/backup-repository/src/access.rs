@@ -18,7 +18,7 @@ pub const REPOSITORIES_PATH: &str = "/skiff/v1/volume-backups/repositories";
 pub const LIST_PATH: &str = "/skiff/v1/volume-backups";
 
 /// A request of a volume's owner.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AccessRequest {
     /// The name of the PersistentVolume.

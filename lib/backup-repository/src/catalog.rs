@@ -279,12 +279,14 @@ impl Listing {
                 for backup in &foreign {
                     self.add_foreign(repository, (&namespace, &claim), backup);
                 }
-                self.backups.extend(owned.into_iter().map(|backup| Backup {
-                    repository: repository.into(),
-                    lineage: backup.lineage.filter(|_| is_one_claim || !backup.superseded),
-                    earlier: Vec::new(),
-                    ..backup
-                }));
+                for mut backup in owned {
+                    backup.repository = repository.into();
+                    backup.earlier = Vec::new();
+                    if backup.superseded && !is_one_claim {
+                        backup.lineage = None;
+                    }
+                    self.backups.push(backup);
+                }
                 if let Some(error) = corrupt {
                     self.note(repository, &error);
                 }
@@ -403,8 +405,8 @@ pub fn in_parallel<T: Sync, U: Send>(items: &[T], map: impl Fn(&T) -> U + Sync) 
 pub fn named<'a>(backups: &'a [Backup], id: &str) -> Result<&'a Backup, Error> {
     let mut matching = backups.iter().filter(|backup| backup.id.starts_with(id));
     let first = matching.next().ok_or(Error::NoBackup)?;
-    match matching.any(|other| other.id != first.id) {
-        true => Err(Error::Ambiguous),
-        false => Ok(first),
+    if matching.any(|other| other.id != first.id) {
+        return Err(Error::Ambiguous);
     }
+    Ok(first)
 }

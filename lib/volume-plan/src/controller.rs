@@ -162,11 +162,8 @@ fn check_unfinished_move(status: &Status) -> Result<(), Refusal> {
 /// Refuses to replace a healthy volume while its node keeps too many earlier ones. A real recovery is never
 /// refused.
 fn check_room_for_rollback(status: &Status) -> Result<(), Refusal> {
-    let copies = status.owner_report().and_then(|report| report.copies.as_ref());
-    let set_aside = copies
-        .into_iter()
-        .flatten()
-        .filter(|copy| copy.kind == CopyKind::Aside);
+    let copies = status.copies(&status.owner).unwrap_or_default();
+    let set_aside = copies.iter().filter(|copy| copy.kind == CopyKind::Aside);
     if set_aside.count() >= MAX_SET_ASIDE && is_intact(status) {
         return Err(Refusal::TooManySetAside(status.owner.clone()));
     }
@@ -259,11 +256,10 @@ fn end_failed_rollback(status: &mut Status) {
 fn abandon(status: &mut Status, abandons: &[Id]) {
     // An unfinished recovery has given up the earlier owner's writes. Its own node may have a directory that
     // no user was shown.
-    let own = status
-        .lineage()
-        .filter(|_| status.placement.fill.is_none())
-        .filter(|_| Inventory::of(status, Sight::Records).may_be_written())
-        .map(|lineage| lineage.tenure);
+    let mut own = None;
+    if status.placement.fill.is_none() && Inventory::of(status, Sight::Records).may_be_written() {
+        own = status.lineage().map(|lineage| lineage.tenure);
+    }
     let abandoning = &mut status.placement.abandoning;
     for id in abandons.iter().copied().chain(own) {
         if !abandoning.contains(&id) && abandoning.len() < MAX_ABANDONED {
@@ -274,8 +270,8 @@ fn abandon(status: &mut Status, abandons: &[Id]) {
 
 /// Records the volume that `node` has just installed as the content that a user has chosen.
 fn record_basis(status: &mut Status, node: &str) {
-    let copies = status.reports.get(node).and_then(|report| report.copies.as_ref());
-    let volume = copies.into_iter().flatten().find(|copy| copy.id == VOLUME_ID);
+    let copies = status.copies(node).unwrap_or_default();
+    let volume = copies.iter().find(|copy| copy.id == VOLUME_ID);
     status.placement.is_basis_restored = false;
     status.placement.basis = volume.and_then(|copy| Some(copy.content.as_ref()?.lineage.clone()));
 }
@@ -463,7 +459,7 @@ fn retire_unassigned(status: &mut Status) {
 /// Keeps a node a member for as long as it reports a copy, or has yet to report.
 fn keep_holders(status: &mut Status) {
     let has_copy = |node: &str| {
-        let copies = status.reports.get(node)?.copies.as_ref()?;
+        let copies = status.copies(node)?;
         Some(copies.iter().any(|copy| copy.kind != CopyKind::Backup))
     };
     let assigned = status.assigned_nodes();

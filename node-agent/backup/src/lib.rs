@@ -132,11 +132,8 @@ impl Error {
 pub async fn repositories(subject: Subject<'_>) -> Result<Vec<String>, Error> {
     let request = AccessRequest {
         volume: subject.volume.into(),
-        is_backup: false,
-        repository: None,
-        operation: None,
-        checksum: None,
         checks_owner: true,
+        ..AccessRequest::default()
     };
     let mut names = match post(subject.node, REPOSITORIES_PATH, &request).await {
         // The server repeats a refusal for the volume's own repository, whose inspection then reports it.
@@ -299,10 +296,7 @@ impl<'a> Worker<'a> {
                     self.input.write_all(&worker::line(&permit)?).await.ok();
                 }
                 Message::Done(result) => return Ok(serde_json::from_value(result).map_err(io::Error::from)?),
-                Message::Failed {
-                    message,
-                    is_permanent,
-                } => {
+                Message::Failed(message, is_permanent) => {
                     return Err(Error::Failed {
                         message,
                         is_permanent,

@@ -73,10 +73,8 @@ pub(crate) enum Message {
     Permit(Operation, Option<String>),
     /// The result of a step.
     Done(Value),
-    Failed {
-        message: String,
-        is_permanent: bool,
-    },
+    /// The text of an error, and whether it is permanent.
+    Failed(String, bool),
 }
 
 pub(crate) fn line(value: &impl Serialize) -> io::Result<Vec<u8>> {
@@ -222,9 +220,6 @@ fn receive<T: serde::de::DeserializeOwned>(lines: &mpsc::Receiver<String>) -> T 
 }
 
 fn fail(message: String, is_permanent: bool) -> ! {
-    send(&Message::Failed {
-        message,
-        is_permanent,
-    });
+    send(&Message::Failed(message, is_permanent));
     exit(1)
 }

@@ -76,8 +76,10 @@ pub(crate) async fn expand(operation: &Operation<'_>, state: &mut State) -> Resu
         driver,
         ..
     } = operation;
-    let can_grow = driver.has(Capability::Expand) && !state.expands_offline_only;
-    let Some(path) = request.claim_path().filter(|_| can_grow) else {
+    if !driver.has(Capability::Expand) || state.expands_offline_only {
+        return Ok(None);
+    }
+    let Some(path) = request.claim_path() else {
         return Ok(None);
     };
     let name = &request.target.name;
@@ -88,8 +90,10 @@ pub(crate) async fn expand(operation: &Operation<'_>, state: &mut State) -> Resu
         .await?;
     let version = Some(claim["metadata"]["resourceVersion"].clone());
     state.size = state.size.or(bytes(&claim["status"]["capacity"]["storage"]));
-    let is_bound = claim["metadata"]["uid"] == volume["spec"]["claimRef"]["uid"];
-    let Some((reason, size)) = plan(&claim, &volume, state.size).filter(|_| is_bound) else {
+    if claim["metadata"]["uid"] != volume["spec"]["claimRef"]["uid"] {
+        return Ok(version);
+    }
+    let Some((reason, size)) = plan(&claim, &volume, state.size) else {
         return Ok(version);
     };
     if request.read_only {

@@ -78,10 +78,11 @@ impl<'a> Operation<'a> {
     async fn stage(&self, record: &mut Record) -> Result<(), Error> {
         let Request { source, target, .. } = self.request;
         let is_first = record.staging.is_none();
-        let staging = record.staging.clone().unwrap_or_else(|| match target.is_block {
-            true => Staging::Block(target.name.clone()),
-            false => Staging::Filesystem,
-        });
+        let staging = match &record.staging {
+            Some(staging) => staging.clone(),
+            None if target.is_block => Staging::Block(target.name.clone()),
+            None => Staging::Filesystem,
+        };
         let place = record.place_of(&staging);
         let message = Stage {
             volume_id: source.volume_handle.clone(),

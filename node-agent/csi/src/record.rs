@@ -205,11 +205,13 @@ impl Record {
 
     /// Unstages the volume, if it is staged and has no target.
     pub async fn unstage(&mut self, client: &Client) -> Result<(), Error> {
-        let Some(place) = self.staging_place().filter(|_| self.targets.is_empty()) else {
-            return Ok(());
-        };
-        driver::undo(client, "/csi.v1.Node/NodeUnstageVolume", &self.handle, &place).await?;
-        self.remove_staging(place).await
+        if self.targets.is_empty()
+            && let Some(place) = self.staging_place()
+        {
+            driver::undo(client, "/csi.v1.Node/NodeUnstageVolume", &self.handle, &place).await?;
+            self.remove_staging(place).await?;
+        }
+        Ok(())
     }
 
     /// Removes the staging path and its entry, for a volume that is not staged.

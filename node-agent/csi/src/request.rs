@@ -182,12 +182,13 @@ impl Request {
             Some("ReadWriteOncePod") => AccessMode::SingleNodeSingleWriter,
             _ => AccessMode::SingleNodeMultiWriter,
         };
-        let group = self
-            .pod
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.security_context.as_ref()?.fs_group);
-        let group = group.filter(|_| driver.has(Capability::MountGroup));
+        let group = match &self.pod.spec {
+            Some(spec) if driver.has(Capability::MountGroup) => spec
+                .security_context
+                .as_ref()
+                .and_then(|context| context.fs_group),
+            _ => None,
+        };
         VolumeCapability {
             block: self.target.is_block.then_some(()),
             mount: (!self.target.is_block).then(|| MountVolume {

@@ -75,9 +75,10 @@ impl<'a> Filler<'a> {
                 self.meter.spend(u64::from(step.is_new) * PAGE)?;
                 if is_file {
                     // A file in the stage is not recreated, because the plan has its hashes.
-                    let file = match step.is_new && !work.is_atomic {
-                        true => node.create_file()?,
-                        false => node.open(OFlags::WRONLY | OFlags::CREATE)?,
+                    let file = if step.is_new && !work.is_atomic {
+                        node.create_file()?
+                    } else {
+                        node.open(OFlags::WRONLY | OFlags::CREATE)?
                     };
                     let file = Blocks::new(file, entry.attributes.size);
                     let mut patch = Patch::new(&mut self, &step, file)?;

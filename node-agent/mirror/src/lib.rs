@@ -89,14 +89,9 @@ impl Control {
         self.total_bytes.load(Relaxed)
     }
 
-    /// Sets the progress of work other than a pass, such as a restore.
+    /// Sets the progress of a pass, or of other work such as a restore.
     pub fn set_progress(&self, bytes: u64, total_bytes: u64) {
-        self.total_bytes.store(total_bytes, Relaxed);
         self.set_bytes(bytes);
-    }
-
-    fn start(&self, total_bytes: u64) {
-        self.set_bytes(0);
         self.total_bytes.store(total_bytes, Relaxed);
     }
 

@@ -37,7 +37,7 @@ pub struct Link<'a> {
 
 impl<'a> Link<'a> {
     pub fn new(input: &'a mut dyn Read, output: &'a mut dyn Write, end: End, control: &'a Control) -> Self {
-        control.start(0);
+        control.set_progress(0, 0);
         Self {
             input: Reader::new(input),
             output: Writer::new(output),

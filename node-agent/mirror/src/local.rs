@@ -24,7 +24,7 @@ impl Replica {
     /// but the removal of the label. A live pass just before a still one takes that sync and most other work
     /// out of the pause.
     pub fn copy_from(&mut self, source: &Path, pass: Pass, control: &Control) -> Result<Summary, Error> {
-        control.start(0);
+        control.set_progress(0, 0);
         let summary = self.pass(Update::InPlace, |replica, work| {
             let mut source = Source::open(source, work.seed, pass, control)?;
             let mut listing = work.writer(LISTING)?;

@@ -96,8 +96,7 @@ pub fn make(work: &Workspace, digest: u128, reflinks: Reflinks, control: &Contro
     let [bytes, inodes] =
         [planner.needed_bytes, planner.needed_inodes].map(|count| count.clamp(0, u64::MAX.into()) as u64);
     control.floor.check_space(&work.stage, bytes, inodes)?;
-    control.start(planner.plan.total_bytes);
-    control.set_bytes(planner.plan.kept_bytes);
+    control.set_progress(planner.plan.kept_bytes, planner.plan.total_bytes);
     Ok(planner.plan)
 }
 
@@ -172,9 +171,10 @@ impl Planner<'_> {
         }
 
         // Stored hashes are a cache. Without them, the file itself is read.
-        let stored = content
-            .filter(|_| is_file)
-            .and_then(|content| Reader::open(self.work.hashes(content.digest)).ok());
+        let stored = match content {
+            Some(content) if is_file => Reader::open(self.work.hashes(content.digest)).ok(),
+            _ => None,
+        };
         let is_cloned = self.reflinks.are_used_for(&entry);
         let dense = old
             .as_ref()

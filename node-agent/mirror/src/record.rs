@@ -276,11 +276,14 @@ impl<R: Read> Reader<R> {
         fill(&mut self.body, 8)?;
         let (length, sum) = <(u32, u32)>::get(&mut &self.body[..]).ok_or(Error::Malformed)?;
         fill(&mut self.body, length)?;
-        let record = Record::get(&mut &self.body[..]).filter(|_| checksum(&self.body) == sum);
-        if let Some(Record::Data(_, length)) = record {
+        if checksum(&self.body) != sum {
+            return Err(Error::Malformed);
+        }
+        let record = Record::get(&mut &self.body[..]).ok_or(Error::Malformed)?;
+        if let Record::Data(_, length) = record {
             fill(&mut self.payload, length)?;
         }
-        record.ok_or(Error::Malformed)
+        Ok(record)
     }
 
     /// Returns the payload of the latest [`Record::Data`]. The file's digest covers it.

@@ -107,7 +107,10 @@ impl Replica {
 
     /// Returns the label of the still pass of which `data` is an exact and durable copy.
     pub fn label(&self) -> Option<&str> {
-        self.state.label.as_deref().filter(|_| !self.state.is_committed)
+        if self.state.is_committed {
+            return None;
+        }
+        self.state.label.as_deref()
     }
 
     /// Verifies, syncs and labels the result of a still [`Self::copy_from`] on this value.

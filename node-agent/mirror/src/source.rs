@@ -117,7 +117,7 @@ impl<'a> Source<'a> {
             }
         }
         emit(page)?;
-        self.control.start(summary.total_bytes);
+        self.control.set_progress(0, summary.total_bytes);
         Ok((digest, summary))
     }
 

@@ -9,7 +9,7 @@ use skiff_volume_plan::{inventory::Candidate, node::Job};
 /// The most unknown sources in a report, each of which has a message.
 const MAX_UNKNOWN: usize = 6;
 
-/// The results of one attempt, even if it failed later.
+/// The results of one attempt, even if it failed later, or the latest ones of all attempts.
 #[derive(Default)]
 pub(crate) struct Results {
     /// How long the attempt paused the pods.
@@ -20,53 +20,37 @@ pub(crate) struct Results {
     pub verified: Option<Verification>,
 }
 
-#[derive(Default)]
-pub(crate) struct Findings {
-    results: Results,
-}
-
-impl Findings {
+impl Results {
     /// Takes over the results of an attempt.
-    pub fn add(&mut self, job: &Job, new: Results) {
-        let known = &mut self.results;
+    pub fn add(&mut self, job: &Job, new: Self) {
         // A standby's pause is reported only if it has halved or doubled, because each new value costs two
         // writes to the store.
         let is_news = |new: &Duration| {
             !matches!(job, Job::Standby(..))
-                || known.pause.is_none_or(|old| !(old / 2..=old * 2).contains(new))
+                || self.pause.is_none_or(|old| !(old / 2..=old * 2).contains(new))
         };
-        known.pause = new.pause.filter(is_news).or(known.pause);
-        known.left_out = new.left_out.or(known.left_out.take());
-        known.backup = new.backup.or(known.backup.take());
-        known.verified = new.verified.or(known.verified.take());
+        self.pause = new.pause.filter(is_news).or(self.pause);
+        self.left_out = new.left_out.or(self.left_out.take());
+        self.backup = new.backup.or(self.backup.take());
+        self.verified = new.verified.or(self.verified.take());
     }
 
     /// Whether a job has succeeded already, although the status may not show that yet.
     pub fn has_done(&self, job: &Job) -> bool {
-        let Results { backup, verified, .. } = &self.results;
-        backup
-            .as_ref()
-            .is_some_and(|done| *job == Job::Backup(done.order))
-            || verified
-                .as_ref()
-                .is_some_and(|done| *job == Job::Verify(done.order))
+        match job {
+            Job::Backup(order) => self.backup.as_ref().is_some_and(|done| done.order == *order),
+            Job::Verify(order) => self.verified.as_ref().is_some_and(|done| done.order == *order),
+            _ => false,
+        }
     }
 
-    /// Adds the findings to the owner's report.
+    /// Adds the results to the owner's report.
     pub fn complete(&self, report: &mut Report, earlier: &Report) {
-        let Results {
-            pause,
-            left_out,
-            backup,
-            verified,
-            ..
-        } = &self.results;
-        report.pause_millis = pause
-            .map(|pause| pause.as_millis() as u64)
-            .or(earlier.pause_millis);
-        report.left_out = left_out.clone().unwrap_or_else(|| earlier.left_out.clone());
-        report.backup = backup.clone().or_else(|| earlier.backup.clone());
-        report.verified.clone_from(verified);
+        let pause_millis = self.pause.map(|pause| pause.as_millis() as u64);
+        report.pause_millis = pause_millis.or(earlier.pause_millis);
+        report.left_out = self.left_out.clone().unwrap_or_else(|| earlier.left_out.clone());
+        report.backup = self.backup.clone().or_else(|| earlier.backup.clone());
+        report.verified.clone_from(&self.verified);
     }
 }
 
@@ -75,7 +59,7 @@ impl Findings {
 pub(crate) fn shorten(report: &mut Report, status: &Status) {
     let Some(copies) = &mut report.copies else { return };
     copies.sort_by_cached_key(|copy| {
-        let candidate = Candidate::of("", copy, status).filter(|_| copy.kind >= CopyKind::Aside);
+        let candidate = Candidate::of("", copy, status).filter(|copy| copy.kind >= CopyKind::Aside);
         candidate.map(|copy| (copy.is_given_up, Reverse(copy.lineage.depth())))
     });
     report.unknown.truncate(MAX_UNKNOWN);

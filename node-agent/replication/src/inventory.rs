@@ -170,8 +170,11 @@ async fn publish(
     let names = in_doubt
         .into_iter()
         .chain(strays.iter().map(|(name, _)| name.clone()));
-    let kept = annotation(known.as_deref()).filter(|_| failure.is_some());
-    let value = join_words(kept.map_or("", String::as_str), names.chain(described));
+    let kept = match annotation(known.as_deref()) {
+        Some(earlier) if failure.is_some() => earlier.as_str(),
+        _ => "",
+    };
+    let value = join_words(kept, names.chain(described));
     if annotation(known.as_deref()) != value.as_ref() {
         // A leader of release 0.5.0 needs `NODE_LINEAGE`, which a Node from an old backup lacks.
         let version = known.and_then(|node| node.resource_version());

@@ -32,13 +32,6 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(1800);
 const FINAL_STALL_TIMEOUT: Duration = Duration::from_secs(180);
 const SPACE_CHECK_PERIOD: Duration = Duration::from_millis(200);
 
-/// The fate of the files that an earlier attempt left in the staging directory.
-#[derive(PartialEq)]
-enum Leftovers {
-    Clear,
-    Keep,
-}
-
 pub(crate) struct Attempt {
     pub context: Arc<Context>,
     pub object: PersistentVolume,
@@ -46,7 +39,7 @@ pub(crate) struct Attempt {
     pub job: Job,
     pub _slot: Slot,
     pub control: Arc<Control>,
-    /// The findings so far, which also count if the attempt fails: for example the length of a pause that was
+    /// The results so far, which also count if the attempt fails: for example the length of a pause that was
     /// too short.
     pub results: Mutex<Results>,
 }
@@ -191,7 +184,7 @@ impl Attempt {
     /// Verifies the latest backup by restoring it to scratch space. A restore checks the hash of every piece
     /// that it writes.
     async fn verify(&self, order: Id) -> Result<(), Error> {
-        let staging = self.stage(Leftovers::Clear).await?;
+        let staging = self.stage().await?;
         let restored = self.restore(Selection::LatestOwn, &staging).await;
         unblock(move || staging.remove()).await?;
         let snapshot = restored?.snapshot;
@@ -203,12 +196,14 @@ impl Attempt {
         Ok(())
     }
 
-    async fn stage(&self, leftovers: Leftovers) -> Result<Staging, Error> {
+    /// Opens the staging directory. Only a restore for a fill goes on with the files of an earlier attempt.
+    async fn stage(&self) -> Result<Staging, Error> {
         let store = self.context.store.clone();
         let name = self.object.name_any();
+        let resumes = matches!(self.job, Job::Fill(_, Origin::Backup { .. }));
         unblock(move || {
             let staging = store.stage(&name)?;
-            if leftovers == Leftovers::Clear {
+            if !resumes {
                 staging.clear()?;
             }
             Ok(staging)
@@ -229,13 +224,7 @@ impl Attempt {
 
     async fn fill(&self, id: Id, origin: &Origin) -> Result<(), Error> {
         let is_clone = matches!(origin, Origin::Volume(_));
-        let staging = self
-            .stage(if is_clone {
-                Leftovers::Clear
-            } else {
-                Leftovers::Keep
-            })
-            .await?;
+        let staging = self.stage().await?;
         let filled = match origin {
             Origin::Volume(source) => self.clone_volume(source, &staging).await.map(|seal| (seal, None)),
             Origin::Backup { backup, .. } => {

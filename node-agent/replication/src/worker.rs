@@ -30,10 +30,10 @@ use crate::{
     context::{API_TIMEOUT, Context, unblock},
     disk::Copies,
     error::{Error, shortened},
-    findings::{Findings, shorten},
     inspection::Inspector,
     jobs::Attempt,
     offer::Offer,
+    results::{Results, shorten},
     send,
     slots::{Slot, SlotKind},
     timetable::Timetable,
@@ -64,7 +64,7 @@ struct Worker {
     running: Option<RunningJob>,
     /// The slots that due jobs wait for.
     wanted: Vec<(SlotKind, String)>,
-    findings: Findings,
+    results: Results,
     inspector: Inspector,
     /// The copies that the last round has found.
     copies: Vec<Id>,
@@ -83,7 +83,7 @@ pub(crate) async fn run(context: Arc<Context>, name: String, mut is_member: watc
         timetable: Timetable::default(),
         running: None,
         wanted: Vec::new(),
-        findings: Findings::default(),
+        results: Results::default(),
         inspector: Inspector::new(Arc::clone(&context), name.clone()),
         copies: Vec::new(),
         is_blocked: false,
@@ -179,7 +179,7 @@ impl Worker {
             context.volumes.inventory_wanted().notify_one();
         }
         if !is_owner {
-            self.findings = Findings::default();
+            self.results = Results::default();
         }
         let is_deleted = skiff_volume::is_discarded(&object);
         let view = disk.as_ref().map(|disk| View {
@@ -200,12 +200,12 @@ impl Worker {
         let phase = object.status.as_ref().and_then(|status| status.phase.as_deref());
         let is_released = phase == Some("Released");
         let stops_pods = view.is_some_and(|view| view.stops_pods()) || (!is_owner && status.is_surveying);
-        let view = view.filter(|_| is_owner && !is_released);
+        let view = if is_owner && !is_released { view } else { None };
         let mut jobs = view.map(|view| view.jobs()).unwrap_or_default();
-        jobs.retain(|job| !self.findings.has_done(job));
+        jobs.retain(|job| !self.results.has_done(job));
         // The repositories are closed to a volume without a claim, and the refusal must not count as its
         // inspection.
-        let claimed = view.filter(|_| phase != Some("Available"));
+        let claimed = if phase == Some("Available") { None } else { view };
         self.inspector.follow(claimed, namespace_of(&object));
         // A scan is answered once the repositories have been asked again too.
         if self.inspector.is_running() {
@@ -215,10 +215,9 @@ impl Worker {
         self.remind(&status);
 
         self.complete(&mut report, &earlier, &status);
-        self.disputed = disk
-            .as_ref()
-            .filter(|_| report.is_disputed)
-            .map(|disk| disk.lineage(VOLUME_ID).cloned());
+        if report.is_disputed {
+            self.disputed = disk.as_ref().map(|disk| disk.lineage(VOLUME_ID).cloned());
+        }
         if stops_pods {
             let store = context.store.clone();
             let name = self.name.clone();
@@ -228,9 +227,9 @@ impl Worker {
             self.is_blocked |= !report.pods_to_stop.is_empty();
         }
         if let Some((task, error)) = failure {
-            report
-                .failures
-                .extend(tasks(task, node, &status).map(|(task, id)| (task, error.failure(id))));
+            for (task, id) in tasks(task, node, &status) {
+                report.failures.insert(task, error.failure(id));
+            }
             next = next.min(Instant::now() + RETRY_PERIOD);
         }
         shorten(&mut report, &status);
@@ -361,7 +360,7 @@ impl Worker {
             .take_if(|running| !self.timetable.wants(&running.attempt.job))
         {
             let results = std::mem::take(&mut *ended.attempt.results.lock());
-            self.findings.add(&ended.attempt.job, results);
+            self.results.add(&ended.attempt.job, results);
         }
         let namespace = namespace_of(object).to_owned();
         for job in self
@@ -440,19 +439,18 @@ impl Worker {
             results.pause.unwrap_or_default(),
             Instant::now(),
         );
-        self.findings.add(&attempt.job, results);
+        self.results.add(&attempt.job, results);
     }
 
     /// Adds the state of the jobs to a report.
     fn complete(&self, report: &mut Report, earlier: &Report, status: &Status) {
         let node = &self.context.node.name;
         if status.owner != *node {
-            let is_next = status
-                .placement
-                .handover
-                .as_ref()
-                .is_some_and(|handover| handover.to == *node);
-            report.backup = status.last_backup().filter(|_| is_next).cloned();
+            if let Some(handover) = &status.placement.handover
+                && handover.to == *node
+            {
+                report.backup = status.last_backup().cloned();
+            }
             return;
         }
         let copied = self
@@ -462,7 +460,7 @@ impl Worker {
         report.copied = copied.map(|job| job.task().1);
         report.progress = self.running.as_ref().and_then(|running| running.progress.clone());
         report.failures = self.timetable.failures().collect();
-        self.findings.complete(report, earlier);
+        self.results.complete(report, earlier);
     }
 
     /// Sends offers to the nodes with retired copies. A node that has no trace of a volume does not watch it,
@@ -515,26 +513,26 @@ fn namespace_of(object: &PersistentVolume) -> &str {
 }
 
 /// Returns a node's tasks with their IDs, or only the given one.
-fn tasks(only: Option<Task>, node: &str, status: &Status) -> impl Iterator<Item = (Task, Id)> {
+fn tasks(only: Option<Task>, node: &str, status: &Status) -> Vec<(Task, Id)> {
     let placement = &status.placement;
-    let is_owner = status.owner == node;
-    let handover = placement
-        .handover
-        .as_ref()
-        .filter(|handover| is_owner || handover.to == node);
-    let retired = placement.retired.iter().find(|retired| retired.node == node);
-    let own = |id: Option<Id>| id.filter(|_| is_owner);
-    let all = [
-        (Task::Handover, handover.map(|handover| handover.id)),
-        (Task::Fill, own(placement.fill.as_ref().map(|fill| fill.id))),
-        (
+    let mut tasks = Vec::new();
+    if status.owner == node {
+        let own = [
+            Task::Handover,
+            Task::Fill,
             Task::Standby,
-            own(placement.standbys.last().map(|standby| standby.id)),
-        ),
-        (Task::Backup, own(placement.backup.as_ref().map(|order| order.id))),
-        (Task::Verify, own(placement.verify.as_ref().map(|order| order.id))),
-        (Task::Cleanup, retired.map(|retired| retired.id)),
-    ];
-    all.into_iter()
-        .filter_map(move |(task, id)| Some((task, id.filter(|_| only.is_none_or(|only| only == task))?)))
+            Task::Backup,
+            Task::Verify,
+        ];
+        tasks.extend(
+            own.into_iter()
+                .filter_map(|task| Some((task, placement.order(task)?))),
+        );
+    } else if let Some(handover) = placement.handover.as_ref().filter(|handover| handover.to == node) {
+        tasks.push((Task::Handover, handover.id));
+    }
+    let retired = placement.retired.iter().find(|retired| retired.node == node);
+    tasks.extend(retired.map(|retired| (Task::Cleanup, retired.id)));
+    tasks.retain(|(task, _)| only.is_none_or(|only| only == *task));
+    tasks
 }

@@ -67,12 +67,13 @@ pub(super) fn check_mode(request: &Request<'_>, spec: &PersistentVolumeSpec) -> 
     let is_device = containers()
         .flat_map(|one| one.volume_devices.iter().flatten())
         .any(|device| device.name == *name);
-    match spec.volume_mode.as_deref() == Some("Block") {
-        true if request.context.config.rootless => Err(BlockError::Rootless),
-        true if spec.csi.is_none() && spec.local.is_none() => Err(BlockError::Source),
-        true if is_mounted => Err(BlockError::Mounted),
-        false if is_device => Err(BlockError::Filesystem),
-        is_block => Ok(is_block),
+    match spec.volume_mode.as_deref() {
+        Some("Block") if request.context.config.rootless => Err(BlockError::Rootless),
+        Some("Block") if spec.csi.is_none() && spec.local.is_none() => Err(BlockError::Source),
+        Some("Block") if is_mounted => Err(BlockError::Mounted),
+        Some("Block") => Ok(true),
+        _ if is_device => Err(BlockError::Filesystem),
+        _ => Ok(false),
     }
 }
 
@@ -80,10 +81,10 @@ pub(super) fn check_mode(request: &Request<'_>, spec: &PersistentVolumeSpec) -> 
 pub(super) async fn local_device(request: &Request<'_>, named: &str) -> Result<PathBuf, Error> {
     let check = |path: &Path| {
         let found = fs::metadata(path).map_err(Error::io("find the local volume's device", path))?;
-        match found.file_type().is_block_device() {
-            true => Ok(()),
-            false => Err(BlockError::NoDevice(path.to_owned()).into()),
+        if !found.file_type().is_block_device() {
+            return Err(BlockError::NoDevice(path.to_owned()).into());
         }
+        Ok(())
     };
     let path = PathBuf::from(path::absolute(named));
     request.on_host_path(&path, check).await?;

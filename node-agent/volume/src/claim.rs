@@ -88,7 +88,7 @@ async fn mount(
         if let Some(source) = &spec.nfs {
             return nfs::mount(request, source, &annotations::nfs_options(volume), read_only).await;
         }
-        if let Some(source) = spec.local.as_ref().filter(|_| is_block) {
+        if is_block && let Some(source) = &spec.local {
             let path = block::local_device(request, &source.path).await?;
             return Ok(ReadyVolume::new(path, read_only || has_read_only_option));
         }
@@ -99,7 +99,10 @@ async fn mount(
         || !is_provisioned && hostpath::is_read_only(request, &path).await?
         || admit::placement(volume)?.is_snapshot;
     // As in Kubernetes, hostPath and read-only volumes keep their owners.
-    if let Some(group) = FsGroup::of(request.pod).filter(|_| spec.local.is_some() && !read_only) {
+    if spec.local.is_some()
+        && !read_only
+        && let Some(group) = FsGroup::of(request.pod)
+    {
         apply_group(request, &name, &path, group).await?;
     }
     Ok(ReadyVolume {

@@ -160,7 +160,8 @@ impl Entry {
 
     fn attach(&self, tree: &std::os::fd::OwnedFd) -> io::Result<()> {
         let handle = match Record::all(&self.pod_dir).remove(&self.name) {
-            Some(Ok(record)) => record.handle.filter(|_| self.is_claim),
+            Some(Ok(record)) if self.is_claim => record.handle,
+            Some(Ok(_)) => None,
             None if !self.is_claim && self.pod_dir.join(SCRATCH).join(&self.name).try_exists()? => None,
             // A pod that has ended has neither records nor a scratch directory.
             _ => return Ok(()),

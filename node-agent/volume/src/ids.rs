@@ -47,10 +47,12 @@ impl IdRanges {
     /// Reads the ID maps that apply to `pod` on a node that is `rootless` or not.
     pub fn of(pod: &Pod, rootless: bool) -> Self {
         let own_namespace = pod::own_users(pod) && !rootless;
-        let read = |path| match own_namespace {
-            true => Vec::from([OWN_USERS]),
+        let read = |path| {
+            if own_namespace {
+                return Vec::from([OWN_USERS]);
+            }
             // Without a map no ID is refused here, and the kernel still refuses one that does not exist.
-            false => parse(&fs::read_to_string(path).unwrap_or_default()),
+            parse(&fs::read_to_string(path).unwrap_or_default())
         };
         Self {
             users: read(UID_MAP),
@@ -85,14 +87,14 @@ impl IdRanges {
             return Ok(());
         }
         let highest = end.saturating_sub(1);
-        Err(match self.own_namespace {
-            true => IdError::OutsidePodRange { kind, id, highest },
-            false => IdError::OutsideNodeRange {
-                kind,
-                id,
-                highest,
-                file,
-            },
+        if self.own_namespace {
+            return Err(IdError::OutsidePodRange { kind, id, highest });
+        }
+        Err(IdError::OutsideNodeRange {
+            kind,
+            id,
+            highest,
+            file,
         })
     }
 }

@@ -21,9 +21,10 @@ pub(super) async fn set_up(request: &Request<'_>) -> Result<ReadyVolume, Error> 
         is_mount_point(&target).map_err(Error::io("inspect", &target))
     });
     // A pod keeps the image that it started with.
-    let image = match is_mounted.await? {
-        true => None,
-        false => Some(pull(request).await?),
+    let image = if is_mounted.await? {
+        None
+    } else {
+        Some(pull(request).await?)
     };
     let dir = request.dirs.data.join("image-volumes").join(&request.volume.name);
     let target = path.clone();

@@ -13,7 +13,10 @@ use std::{
 use k8s_openapi::api::core::v1::{ClusterTrustBundleProjection, ConfigMap, Secret};
 use kube::{Api, Client};
 use parking_lot::Mutex;
-use skiff_tasks::Tasks;
+use skiff_tasks::{
+    Tasks,
+    shares::{Limiter, Limits},
+};
 use tokio::{
     sync::Semaphore,
     time::{Instant, Sleep, sleep_until},
@@ -24,7 +27,10 @@ use crate::{error::Error, trust_bundle};
 /// Time between two ticks.
 const PERIOD: Duration = Duration::from_secs(60);
 /// The limit of concurrent requests for the objects of one namespace, or for trust bundles.
-const MAX_READS: usize = 6;
+const READS: Limits = Limits {
+    total: usize::MAX,
+    per_tenant: 6,
+};
 
 /// The API objects to read.
 #[derive(Clone, Debug, PartialEq)]
@@ -95,7 +101,7 @@ pub(crate) struct Objects {
     /// The cached objects by [`Source::key`].
     entries: Mutex<HashMap<String, Entry>>,
     /// The permits for concurrent requests, by namespace.
-    permits: Mutex<HashMap<String, Arc<Semaphore>>>,
+    reads: Limiter,
 }
 
 impl Objects {
@@ -106,7 +112,7 @@ impl Objects {
             phase: PERIOD.mul_f64(rand::random()),
             started: Instant::now(),
             entries: Mutex::default(),
-            permits: Mutex::default(),
+            reads: Limiter::new(READS),
         });
         let weak = Arc::downgrade(&objects);
         tasks.spawn(async move {
@@ -117,10 +123,6 @@ impl Objects {
                     .entries
                     .lock()
                     .retain(|_, entry| entry.used_at.elapsed() < PERIOD * 2);
-                objects
-                    .permits
-                    .lock()
-                    .retain(|_, permits| Arc::strong_count(permits) > 1);
             }
         });
         objects
@@ -153,7 +155,7 @@ impl Objects {
                 return Ok(known.data.clone());
             }
         }
-        let _permit = self.permits(source.namespace()).acquire_owned().await;
+        let _permit = self.reads.acquire(source.namespace()).await;
         let began = Instant::now();
         let read = self.read(&source).await;
         if let Some(known) = &mut *content {
@@ -178,12 +180,6 @@ impl Objects {
         });
         entry.used_at = Instant::now();
         Arc::clone(&entry.content)
-    }
-
-    fn permits(&self, namespace: &str) -> Arc<Semaphore> {
-        let mut all = self.permits.lock();
-        let permits = all.entry(namespace.to_owned());
-        Arc::clone(permits.or_insert_with(|| Arc::new(Semaphore::new(MAX_READS))))
     }
 
     /// Returns an object's data and its `immutable` field.

@@ -101,10 +101,7 @@ pub async fn verify(api: &Connection, args: &ClaimArgs) -> Result<()> {
                     Some(failure) => steps.warn(&failure.message),
                     None => {}
                 }
-                let progress = status
-                    .reports
-                    .get(&status.owner)
-                    .and_then(|report| report.progress.as_ref());
+                let progress = status.owner_report().and_then(|report| report.progress.as_ref());
                 let progress = progress.filter(|progress| orders.contains(&progress.id));
                 let bytes = progress.map_or((0, 0), |progress| (progress.bytes, progress.total_bytes));
                 steps.show(&format!("verifying on {}", printable(&status.owner)), bytes);

@@ -75,12 +75,7 @@ pub async fn run(api: &Connection, args: &CopyArgs, kind: Kind) -> Result<()> {
     } else {
         fill::complete(api, &mut claim).await?;
         let node = &claim.status.owner;
-        let pause = match claim
-            .status
-            .reports
-            .get(node)
-            .and_then(|report| report.pause_millis)
-        {
+        let pause = match claim.status.owner_report().and_then(|report| report.pause_millis) {
             Some(millis) => format!("; writers were paused for {millis} ms"),
             None => String::new(),
         };

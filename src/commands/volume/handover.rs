@@ -44,17 +44,17 @@ pub async fn move_to(api: &Connection, args: &ClaimArgs, to: &str) -> Result<()>
             return Ok(());
         }
         let sees_stop = is_new || claim.status.placement.admits_pods();
-        let downtime = follow(api, &mut claim).await?.filter(|_| sees_stop);
+        let downtime = follow(api, &mut claim).await?;
         // A failover may have taken the move's place, even to the same node.
         let has_moved =
             claim.status.placement.epoch > epoch && claim.status.owner == to && data_time(&claim).is_none();
         ensure!(has_moved, "{claim}: {}", outcome(&claim));
         match downtime {
-            Some(time) => say!(
+            Some(time) if sees_stop => say!(
                 "moved {claim} to {to}; it was unavailable for {:.1} s",
                 time.as_secs_f64()
             ),
-            None => say!("moved {claim} to {to}"),
+            _ => say!("moved {claim} to {to}"),
         }
         Ok(())
     })
@@ -163,8 +163,8 @@ fn check_standby_is_newest(inventory: &Inventory<'_>, claim: &Claim) -> Result<(
 /// Follows a failover that began in `epoch` to its end. Returns the time of the volume's data.
 pub async fn finish_failover(api: &Connection, claim: &mut Claim, epoch: u64) -> Result<Timestamp> {
     follow(api, claim).await?;
-    let time = data_time(claim).filter(|_| claim.status.placement.epoch > epoch);
-    time.with_context(|| outcome(claim))
+    ensure!(claim.status.placement.epoch > epoch, "{}", outcome(claim));
+    data_time(claim).with_context(|| outcome(claim))
 }
 
 /// Shows the current handover until it ends. Returns how long it was seen to keep pods from running.

@@ -180,13 +180,10 @@ fn adopt(store: &Store, dir: &Path, yes: bool) -> Result<()> {
     ensure!(dir.is_dir(), "{dir:?} is not a directory");
     let volumes = Volume::all_in(dir)?;
     volumes.iter().for_each(|volume| say!("{}", describe(volume)));
-    let question = match volumes.is_empty() {
-        true => {
-            "The directory has no volumes, and this node then stores new ones there. Is the right disk mounted?"
-        }
-        false => {
-            "This node may then delete these volumes, and no other node can use them. Is their node gone for good?"
-        }
+    let question = if volumes.is_empty() {
+        "The directory has no volumes, and this node then stores new ones there. Is the right disk mounted?"
+    } else {
+        "This node may then delete these volumes, and no other node can use them. Is their node gone for good?"
     };
     if !yes {
         output::confirm_change(question)?;

@@ -212,11 +212,7 @@ async fn follow(api: &Connection, claim: &mut Claim, action: &Action, epoch: u64
                 remedy!("volume move {claim} --cancel")
             );
         }
-        let installed = claim
-            .status
-            .reports
-            .get(&claim.status.owner)
-            .and_then(|report| report.installed);
+        let installed = claim.status.installed();
         let installed = installed.filter(|installed| order.is_none_or(|id| id == installed.id));
         let cancelled = || match &claim.status.placement.answer {
             Some(answer) if !answer.is_success => answer.message.clone(),

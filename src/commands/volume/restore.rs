@@ -53,7 +53,9 @@ pub async fn restore(api: &Connection, args: &RestoreVolumeArgs) -> Result<()> {
         backups::ensure_complete(&listing)?;
     }
     let backup = backup.with_context(|| format!("restore {given}"))?;
-    if let Some(existing) = original.as_ref().filter(|_| name == source) {
+    if name == source
+        && let Some(existing) = &original
+    {
         bail!(
             "claim {existing} already exists; choose another name, or put the backup in its place with {}",
             remedy!("volume recover {existing} --from @{:.8}", backup.id)
@@ -132,7 +134,9 @@ fn choose<'a>(listing: &'a Listing, id: Option<&str>, original: Option<&Claim>) 
     let inventory = Inventory::of(status, Sight::Listing(&backups));
 
     let latest = inventory.latest_backup(Scope::Name, Timestamp::now())?;
-    if let Some(volume) = latest.namesake().filter(|_| original.is_some()) {
+    if original.is_some()
+        && let Some(volume) = latest.namesake()
+    {
         eprintln!(
             "skiff: warning: the backup {} is not of the claim's present volume, but of {}, which had its name",
             latest.name(),

@@ -93,15 +93,17 @@ impl VolumeDescription {
         let mut summary = Summary::of(&inventory, claim.as_deref().unwrap_or_default(), Timestamp::now());
         summary.problems.extend(invalid);
         let phase = volume["status"]["phase"].as_str()?;
-        let has_claim = matches!(phase, "Bound" | "Pending");
-        if !has_claim {
+        let (claim, former_claim) = if matches!(phase, "Bound" | "Pending") {
+            (claim, None)
+        } else {
             // The remedies are commands for a claim, so only the state is told.
             summary.is_advised = false;
             summary.problems = Vec::from_iter(state_of(&inventory, &inventory.verdict()));
-        }
+            (None, claim)
+        };
         Some(Self {
-            claim: claim.clone().filter(|_| has_claim).unwrap_or_default(),
-            former_claim: claim.filter(|_| !has_claim),
+            claim: claim.unwrap_or_default(),
+            former_claim,
             volume: metadata["name"].as_str()?.into(),
             phase: phase.into(),
             summary,
@@ -138,9 +140,12 @@ impl VolumeDescription {
 
     /// Returns a line for each copy that the volume does not use, unless a problem has named them.
     fn other_copies(&self) -> impl Iterator<Item = String> {
-        let is_named = self.summary.is_advised;
-        let copies = self.summary.other_copies.iter().filter(move |_| !is_named);
-        let copies = copies.map(|copy| format!("keeps {}", copy.description));
+        let copies: &[_] = if self.summary.is_advised {
+            &[]
+        } else {
+            &self.summary.other_copies
+        };
+        let copies = copies.iter().map(|copy| format!("keeps {}", copy.description));
         let earlier = self
             .summary
             .relatives
@@ -224,7 +229,7 @@ pub async fn run(
             Err(error) => return Err(error),
         }
     }
-    let single = claims.first().filter(|_| given.is_some());
+    let single = given.and(claims.first());
     if format == Some(Format::Json) {
         say!("{:#}", single.map_or_else(|| json!(claims), |claim| json!(claim)));
         return Ok(());

@@ -93,13 +93,9 @@ pub fn is_placed(volume: &PersistentVolume) -> bool {
 
 /// Whether the volume's claim is gone, and its policy is `Delete`.
 pub fn is_due(volume: &PersistentVolume) -> bool {
-    let policy = volume
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
     // The phase lags when an administrator clears `claimRef` or reserves the volume for another claim.
     let had_claim = matching::claim_ref(volume).is_some_and(|claim| claim.uid.is_some());
-    matching::volume_phase(volume) == "Released" && had_claim && policy == Some("Delete")
+    matching::volume_phase(volume) == "Released" && had_claim && matching::reclaim_policy(volume) == "Delete"
 }
 
 /// Returns the node that stores the volume.
@@ -161,11 +157,15 @@ pub fn settings(
     placement: &Placement,
 ) -> Result<Settings, InvalidSetting> {
     Settings::parse(&|key| {
+        if key == BACKUP_KEEP && is_retention_paused(claim, volume) {
+            return None;
+        }
+        let mut value = claim.annotations().get(key);
         // A clone's class must not override how the source's pods are paused.
-        let is_inherited = fill_source(placement).is_none() || ![QUIESCE, MAX_PAUSE].contains(&key);
-        let inherited = volume.annotations().get(key).filter(|_| is_inherited);
-        let value = claim.annotations().get(key).or(inherited).map(String::as_str);
-        value.filter(|_| key != BACKUP_KEEP || !is_retention_paused(claim, volume))
+        if fill_source(placement).is_none() || ![QUIESCE, MAX_PAUSE].contains(&key) {
+            value = value.or(volume.annotations().get(key));
+        }
+        value.map(String::as_str)
     })
 }
 
@@ -209,15 +209,8 @@ pub fn stamp_succession(volume: &mut PersistentVolume, caches: &Caches) {
 /// Records the namespace of a volume's claim, so that the volume's directories belong to that namespace and
 /// not to its name. A volume whose claim is gone keeps its record.
 pub fn stamp_ownership(volume: &mut PersistentVolume, caches: &Caches) {
-    let Some(reference) = matching::claim_ref(volume) else {
-        return;
-    };
-    let name = reference.namespace.as_deref().unwrap_or_default();
-    let claim = caches
-        .claims
-        .get(name, reference.name.as_deref().unwrap_or_default());
-    if claim.is_some_and(|claim| claim.metadata.uid == reference.uid)
-        && let Some(namespace) = caches.namespaces.get("", name)
+    if let Some(claim) = matching::referenced_claim(caches, volume)
+        && let Some(namespace) = caches.namespaces.get("", claim.namespace())
     {
         let ownership = Ownership::of_namespace(&serde_json::json!({"metadata": namespace.metadata}));
         volume
@@ -305,7 +298,10 @@ pub fn withdraw_volume_orders(volume: &mut Annotations, claim: &Annotations, has
         volume.insert(SURVEY.into(), String::new());
     }
     let has_orders = volume.contains_key(PLACEMENT) || (is_ours && (request.is_some() || has_repository));
-    let Some(mut status) = Status::of_volume("", volume).ok().filter(|_| has_orders) else {
+    if !has_orders {
+        return;
+    }
+    let Ok(mut status) = Status::of_volume("", volume) else {
         return;
     };
     let withdrawn = |request| Answer {

@@ -148,7 +148,14 @@ impl Client {
                 .header(RANGE, &range)
                 .timeout(timeout))
         };
-        optional(self.send(permits, (&Operation::Read(path.into()), None), length, &request))
+        match self.send(permits, (&Operation::Read(path.into()), None), length, &request) {
+            Err(Error::Refused { status, code })
+                if status == StatusCode::NOT_FOUND && code == "NoSuchKey" =>
+            {
+                Ok(None)
+            }
+            read => read.map(Some),
+        }
     }
 
     /// Creates or replaces an object.
@@ -277,14 +284,4 @@ async fn exchange(client: &outside::Client, request: RequestBuilder, limit: u64)
     }
     let expected = expected.unwrap_or_else(|| "another".into());
     Err(Error::WrongRegion { code, used, expected })
-}
-
-fn optional(answer: Result<Bytes, Error>) -> Result<Option<Bytes>, Error> {
-    match answer {
-        Err(Error::Refused {
-            status: StatusCode::NOT_FOUND,
-            code,
-        }) if code == "NoSuchKey" => Ok(None),
-        other => other.map(Some),
-    }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rusty_s3::Method;
 
-use super::{Credentials, Url};
+use super::Credentials;
 use crate::{Error, Operation};
 
 /// The validity of a signature. It leaves room for a difference between the clocks of the signer and S3.
@@ -58,17 +58,14 @@ impl Signer<'_> {
             text.bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte))
         };
-        let url = Url::parse(&format!(
-            "{}{}",
-            self.bucket,
-            utf8_percent_encode(&object, ENCODED)
-        ))
-        .ok();
+        if !checksum.is_none_or(is_base64) {
+            return Err(Error::Denied(object));
+        }
+        let url = format!("{}{}", self.bucket, utf8_percent_encode(&object, ENCODED));
         let signed = rusty_s3::signing::sign(
             &jiff::Timestamp::now(),
             method,
-            url.filter(|_| checksum.is_none_or(is_base64))
-                .ok_or(Error::Denied(object))?,
+            Url::parse(&url).map_err(|_| Error::Denied(object))?,
             self.credentials.key(),
             self.credentials.secret(),
             self.credentials.token(),

@@ -31,10 +31,10 @@ pub fn parse_page(xml: &[u8], found: &mut Vec<(String, u64)>) -> Option<Option<S
     for prefix in children(page, "CommonPrefixes").flat_map(|group| children(group, "Prefix")) {
         found.push((name(prefix.text()?)?, 0));
     }
-    match field(page, "IsTruncated")?.trim().parse().ok()? {
-        true => Some(Some(field(page, "NextContinuationToken")?.into())),
-        false => Some(None),
+    if !field(page, "IsTruncated")?.trim().parse::<bool>().ok()? {
+        return Some(None);
     }
+    Some(Some(field(page, "NextContinuationToken")?.into()))
 }
 
 /// Returns the code of an error, and the region that it names. The rest may quote the request, and so its

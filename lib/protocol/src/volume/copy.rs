@@ -144,19 +144,7 @@ impl FromStr for Succession {
     }
 }
 
-impl TryFrom<String> for Succession {
-    type Error = InvalidSuccession;
-
-    fn try_from(text: String) -> Result<Self, InvalidSuccession> {
-        text.parse()
-    }
-}
-
-impl From<Succession> for String {
-    fn from(succession: Succession) -> Self {
-        succession.to_string()
-    }
-}
+convert_as_text!(Succession);
 
 /// A place that may have copies of a volume, and could not be asked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

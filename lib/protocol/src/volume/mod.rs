@@ -28,6 +28,25 @@
 //! - In a *survey*, as after a restore of the control plane, all nodes scan their disks and report their
 //!   copies again.
 
+/// Implements the conversions from and to `String` through which serde stores a type as its text.
+macro_rules! convert_as_text {
+    ($type:ty) => {
+        impl TryFrom<String> for $type {
+            type Error = <$type as std::str::FromStr>::Err;
+
+            fn try_from(text: String) -> Result<Self, Self::Error> {
+                text.parse()
+            }
+        }
+
+        impl From<$type> for String {
+            fn from(value: $type) -> Self {
+                value.to_string()
+            }
+        }
+    };
+}
+
 mod confirmation;
 mod copy;
 mod earlier_releases;

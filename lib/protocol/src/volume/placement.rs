@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::volume::{Answer, Id, Lineage, Seal, Settings, Verification};
+use crate::volume::{Answer, Id, Lineage, Seal, Settings, Task, Verification};
 
 /// The most entries of [`Placement::abandoned`].
 pub const MAX_ABANDONED: usize = 128;
@@ -76,6 +76,18 @@ impl Placement {
                 .handover
                 .as_ref()
                 .is_some_and(|handover| handover.phase == Phase::Install)
+    }
+
+    /// Returns the ID of the current order for a task. A cleanup has none, because each node has its own.
+    pub fn order(&self, task: Task) -> Option<Id> {
+        match task {
+            Task::Handover => self.handover.as_ref().map(|handover| handover.id),
+            Task::Fill => self.fill.as_ref().map(|fill| fill.id),
+            Task::Standby => self.standbys.last().map(|standby| standby.id),
+            Task::Backup => self.backup.as_ref().map(|order| order.id),
+            Task::Verify => self.verify.as_ref().map(|order| order.id),
+            Task::Cleanup => None,
+        }
     }
 
     /// Whether pods may be scheduled and started with the volume.

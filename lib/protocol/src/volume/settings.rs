@@ -91,27 +91,27 @@ pub struct InvalidSetting {
 impl Settings {
     /// Parses the values that `lookup` returns for the keys. An empty value or `off` selects the default.
     pub fn parse<'a>(lookup: &dyn Fn(&str) -> Option<&'a str>) -> Result<Self, InvalidSetting> {
-        let values = Values(lookup);
         let quiesce = |text: &str| serde_json::from_value(text.into()).ok();
         let periods = "counts above 0 such as last=3,hourly=24,daily=7,weekly=4,monthly=12,yearly=2";
         Ok(Self {
-            follows_pod: values
-                .get(FOLLOW_POD, "true or false", |text| text.parse().ok())?
+            follows_pod: get(lookup, FOLLOW_POD, "true or false", |text| text.parse().ok())?
                 .unwrap_or_default(),
-            standby_millis: values.get(STANDBY, "a duration from 1s to 168h, or off", |text| {
+            standby_millis: get(lookup, STANDBY, "a duration from 1s to 168h, or off", |text| {
                 millis(text, 1000..=604_800_000)
             })?,
-            standby_node: values.get(STANDBY_NODE, "the name of a node", name)?,
-            quiesce: values
-                .get(QUIESCE, "freeze, stop or hook", quiesce)?
-                .unwrap_or_default(),
-            max_pause_millis: values.get(MAX_PAUSE, "a duration from 1ms to 10m", |text| {
+            standby_node: get(lookup, STANDBY_NODE, "the name of a node", name)?,
+            quiesce: get(lookup, QUIESCE, "freeze, stop or hook", quiesce)?.unwrap_or_default(),
+            max_pause_millis: get(lookup, MAX_PAUSE, "a duration from 1ms to 10m", |text| {
                 millis(text, 1..=600_000)
             })?,
-            backup_repository: values.get(BACKUP_REPOSITORY, "the name of a backup repository", name)?,
-            backup_schedule: values.get(BACKUP_SCHEDULE, "a cron schedule", |text| Some(text.into()))?,
-            backup_keep: values.get(BACKUP_KEEP, periods, keep)?.unwrap_or_default(),
-            verify_schedule: values.get(VERIFY_SCHEDULE, "a cron schedule", |text| Some(text.into()))?,
+            backup_repository: get(lookup, BACKUP_REPOSITORY, "the name of a backup repository", name)?,
+            backup_schedule: get(lookup, BACKUP_SCHEDULE, "a cron schedule", |text| {
+                Some(text.into())
+            })?,
+            backup_keep: get(lookup, BACKUP_KEEP, periods, keep)?.unwrap_or_default(),
+            verify_schedule: get(lookup, VERIFY_SCHEDULE, "a cron schedule", |text| {
+                Some(text.into())
+            })?,
         })
     }
 
@@ -131,20 +131,16 @@ impl Settings {
     }
 }
 
-struct Values<'a, 'b>(&'b dyn Fn(&str) -> Option<&'a str>);
-
-impl Values<'_, '_> {
-    fn get<T>(
-        &self,
-        key: &'static str,
-        expected: &'static str,
-        parse: impl Fn(&str) -> Option<T>,
-    ) -> Result<Option<T>, InvalidSetting> {
-        match self.0(key).map(str::trim) {
-            None | Some("" | "off") => Ok(None),
-            Some(text) if text.len() > MAX_VALUE_BYTES => Err(InvalidSetting { key, expected }),
-            Some(text) => parse(text).map(Some).ok_or(InvalidSetting { key, expected }),
-        }
+fn get<'a, T>(
+    lookup: &dyn Fn(&str) -> Option<&'a str>,
+    key: &'static str,
+    expected: &'static str,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Result<Option<T>, InvalidSetting> {
+    match lookup(key).map(str::trim) {
+        None | Some("" | "off") => Ok(None),
+        Some(text) if text.len() > MAX_VALUE_BYTES => Err(InvalidSetting { key, expected }),
+        Some(text) => parse(text).map(Some).ok_or(InvalidSetting { key, expected }),
     }
 }
 

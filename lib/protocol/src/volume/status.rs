@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     names::local_volume::CREATED,
     volume::{
-        Backup, CopyKind, GAPS, Gap, InvalidRecord, Lineage, PLACEMENT, Placement, REPORT_PREFIX, Report,
-        SURVEY, Seal, Standby, Succession, decode,
+        Backup, CopyKind, GAPS, Gap, HeldCopy, Installed, InvalidRecord, Lineage, PLACEMENT, Placement,
+        REPORT_PREFIX, Report, SURVEY, Seal, Standby, Succession, decode,
     },
 };
 
@@ -143,11 +143,14 @@ impl Status {
         standbys.find_map(|standby| Some((standby, self.seal(standby)?)))
     }
 
+    /// Returns the copies that a node has reported, if its report lists them.
+    pub fn copies(&self, node: &str) -> Option<&[HeldCopy]> {
+        self.reports.get(node)?.copies.as_deref()
+    }
+
     /// Whether a node's report lists its copies. A report of release 0.3.0 does not.
     pub fn reports_copies(&self, node: &str) -> bool {
-        self.reports
-            .get(node)
-            .is_some_and(|report| report.copies.is_some())
+        self.copies(node).is_some()
     }
 
     /// Whether a node's report is from before the latest [`Placement::survey`].
@@ -169,7 +172,7 @@ impl Status {
     /// Returns the lineage that the owner has reported for its volume, if it has one. The count of the latest
     /// timeline may lag.
     pub fn lineage(&self) -> Option<Lineage> {
-        let Some(copies) = self.owner_report().and_then(|report| report.copies.as_ref()) else {
+        let Some(copies) = self.copies(&self.owner) else {
             return Some(Lineage::of_old_volume());
         };
         let volume = copies.iter().find(|copy| copy.kind == CopyKind::Volume)?;
@@ -186,6 +189,11 @@ impl Status {
     /// Whether the owner has reported that pods and backups wait until a user has chosen among the copies.
     pub fn is_disputed(&self) -> bool {
         self.owner_report().is_some_and(|report| report.is_disputed) && !self.placement.is_replacing()
+    }
+
+    /// Returns the handover or fill that created the owner's volume.
+    pub fn installed(&self) -> Option<Installed> {
+        self.owner_report()?.installed
     }
 
     /// Returns the latest backup that succeeded.

@@ -183,7 +183,8 @@ impl<'a> Inventory<'a> {
     pub fn find(&self, name: &str) -> Option<&Candidate> {
         let all = self.copies.iter().chain(&self.superseded);
         let mut matching = all.filter(|copy| copy.answers_to(name));
-        matching.next().filter(|_| matching.next().is_none())
+        let first = matching.next()?;
+        matching.next().is_none().then_some(first)
     }
 
     /// Returns the standby copy that a failover would use, and the candidates whose writes it would lose.

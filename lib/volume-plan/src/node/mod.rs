@@ -262,10 +262,10 @@ impl View<'_> {
 
     /// Whether the pods that hold this node's volume must stop, because their further writes would be lost.
     pub fn stops_pods(&self) -> bool {
-        match self.is_owner() {
-            true => self.is_disputed() || self.replacement().is_some() || self.has_retired_volume(),
-            false => self.status.is_surveying,
+        if !self.is_owner() {
+            return self.status.is_surveying;
         }
+        self.is_disputed() || self.replacement().is_some() || self.has_retired_volume()
     }
 
     /// Whether this owner awaits a fill, and still has the directory from an earlier time as the owner.
@@ -290,11 +290,14 @@ impl View<'_> {
             .is_some_and(|fill| disk.staged == Some(fill.id));
         if self.has_former_volume() {
             // A volume that pods could go on with stays in place until its replacement is complete.
-            return match self.is_owner() && !self.has_retired_volume() {
-                true if !self.may_replace() => None,
-                true if is_staged => Some(Change::InstallStaged),
-                _ => self.former_volume_change(),
-            };
+            let is_usable = self.is_owner() && !self.has_retired_volume();
+            if is_usable && !self.may_replace() {
+                return None;
+            }
+            if is_usable && is_staged {
+                return Some(Change::InstallStaged);
+            }
+            return self.former_volume_change();
         }
         if let Some(handover) = self.arriving() {
             let copy = handover.standby.unwrap_or(handover.id);
@@ -409,22 +412,13 @@ impl View<'_> {
         }
         let done = self.status.last_backup().map(|backup| backup.order);
         let verified = placement.verified.as_ref().map(|verified| verified.order);
+        let pending = |task, done: Option<Id>| placement.order(task).filter(|id| Some(*id) != done);
+        let standby = placement.standbys.last();
         let jobs = [
             precopy,
-            placement
-                .backup
-                .as_ref()
-                .filter(|order| Some(order.id) != done)
-                .map(|order| Job::Backup(order.id)),
-            placement
-                .standbys
-                .last()
-                .map(|standby| Job::Standby(standby.id, standby.node.clone())),
-            placement
-                .verify
-                .as_ref()
-                .filter(|order| Some(order.id) != verified)
-                .map(|order| Job::Verify(order.id)),
+            pending(Task::Backup, done).map(Job::Backup),
+            standby.map(|standby| Job::Standby(standby.id, standby.node.clone())),
+            pending(Task::Verify, verified).map(Job::Verify),
         ];
         jobs.into_iter().flatten().collect()
     }
@@ -457,7 +451,8 @@ impl View<'_> {
             .standbys
             .iter()
             .any(|standby| standby.id == id && standby.node == self.node);
-        match (lineage.filter(|_| is_standby), held) {
+        match (lineage, held) {
+            _ if !is_standby => Err(Refusal::Unexpected),
             (None, _) => Err(Refusal::Unexpected),
             (Some(offered), Some(held)) if !offered.covers(held) => Err(Refusal::NotContinued),
             _ => Ok(Acceptance::Standby),

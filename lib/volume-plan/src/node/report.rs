@@ -13,10 +13,7 @@ const MAX_UNRELATED: usize = 4;
 /// Returns the report of a node that cannot read its disk. Its copies may come back, so they still count.
 pub fn unreadable_report(node: &str, status: &Status, cause: String) -> Report {
     Report {
-        copies: status
-            .reports
-            .get(node)
-            .and_then(|earlier| earlier.copies.clone()),
+        copies: status.copies(node).map(<[_]>::to_vec),
         is_unreadable: true,
         unknown: vec![UnknownSource {
             kind: SourceKind::Node,
@@ -64,7 +61,9 @@ impl View<'_> {
         report.is_disputed = inventory.verdict().stops_pods();
         report.is_missing =
             inventory.volume().is_none() && !status.is_unused && !status.placement.is_replacing();
-        report.installing = self.replacement().filter(|_| !self.disk.is_held);
+        if !self.disk.is_held {
+            report.installing = self.replacement();
+        }
         report.is_inspected = self.disk.backups(status).is_some();
         report.scan = Some(status.placement.scan.unwrap_or_default());
         if self.disk.awaits_inspection(status) {

@@ -15,9 +15,10 @@ use crate::{
 
 /// Carries out a request as the controller does. `spare` is the node for a backup whose owner is down.
 fn handle(status: &mut Status, action: &Action, id: Id, spare: Option<&str>) -> Result<(), String> {
-    let to = match status.down.contains(&status.owner) {
-        true => spare.map(String::from),
-        false => Some(status.owner.clone()),
+    let to = if status.down.contains(&status.owner) {
+        spare.map(String::from)
+    } else {
+        Some(status.owner.clone())
     };
     let (origin, abandons) = match action {
         Action::Choose {
@@ -168,10 +169,8 @@ impl World {
         }
         let inventory = Inventory::of(&status, sight);
         let shown = Vec::from_iter(inventory.copies.iter().chain(&inventory.superseded));
-        let from = shown
-            .choose(&mut self.rng)
-            .filter(|_| has_from)
-            .map(|copy| copy.name());
+        let name = shown.choose(&mut self.rng).map(|copy| copy.name());
+        let from = if has_from { name } else { None };
         let (chosen, action) = match recovery::plan(&inventory, from.as_deref(), None) {
             Ok(Plan::Nothing) => {
                 let has_data = self.volume(self.owner()).is_some() && !self.nodes[self.owner()].is_unmounted;
@@ -285,7 +284,11 @@ impl World {
     /// Deletes the claim and creates it again, empty or from its latest backup. That gives up everything
     /// before it.
     pub fn recreate_claim(&mut self, is_retained: bool, is_restored: bool) {
-        let backup = self.latest_backup(Scope::Name).filter(|_| is_restored);
+        let backup = if is_restored {
+            self.latest_backup(Scope::Name)
+        } else {
+            None
+        };
         let own = self.control.volume;
         for node in self
             .nodes
@@ -384,9 +387,10 @@ impl World {
                     .next()
                     .is_some() =>
             {
-                match status.placement.fill.is_some_and(|fill| fill.replaces) {
-                    true => self.cancel_recovery(),
-                    false => self.recreate_claim(true, false),
+                if status.placement.fill.is_some_and(|fill| fill.replaces) {
+                    self.cancel_recovery();
+                } else {
+                    self.recreate_claim(true, false);
                 }
             }
             // The repositories are back, and the operator does not wait for the next inspection.

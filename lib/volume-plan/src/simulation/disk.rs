@@ -75,9 +75,10 @@ impl Directory {
 
     /// Returns the ID under which the node reports the directory for the volume `own`.
     pub fn reported_id(&self, own: u64) -> Id {
-        match self.volume == own {
-            true => self.id,
-            false => Id(self.id.0 ^ (self.volume << 48)),
+        if self.volume == own {
+            self.id
+        } else {
+            Id(self.id.0 ^ (self.volume << 48))
         }
     }
 

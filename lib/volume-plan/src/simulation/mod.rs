@@ -338,7 +338,7 @@ impl World {
         }
         let Some(mut expected) = self.expected else { return };
         let rows = self.volume(self.owner()).map_or(0, |volume| volume.rows);
-        if let Some(time) = data_time.filter(|_| has_switched) {
+        if has_switched && let Some(time) = data_time {
             let earlier = self
                 .written
                 .iter()
@@ -359,7 +359,11 @@ impl World {
     fn note_spare_node(&mut self) {
         let status = &mut self.control.status;
         let is_spare = |name: &&str| *name != status.owner && !self.nodes[index(name)].is_cut_off;
-        let spare = NAMES.into_iter().find(is_spare).filter(|_| !self.is_cordoned);
+        let spare = if self.is_cordoned {
+            None
+        } else {
+            NAMES.into_iter().find(is_spare)
+        };
         let has_spare = || spare.is_some() || self.flaw == Some(Flaw::AssumesSpareNode);
         status.placement.lacks_spare_node = controller::lacks_spare_node(status, has_spare);
         self.control.spare = spare;

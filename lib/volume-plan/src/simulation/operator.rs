@@ -38,9 +38,10 @@ struct Operator {
 
 impl Operator {
     fn act(&mut self, world: &mut World) {
-        let at = match world.rng.random_bool(0.4) {
-            true => world.owner(),
-            false => world.rng.random_range(0..3),
+        let at = if world.rng.random_bool(0.4) {
+            world.owner()
+        } else {
+            world.rng.random_range(0..3)
         };
         match world.rng.random_range(0..49) {
             0..4 => self.control_plane_backups.push(world.control.clone()),
@@ -229,7 +230,10 @@ impl Operator {
             .export
             .clone()
             .filter(|(volume, ..)| *volume == world.control.volume);
-        let Some((_, lineage, rows)) = export.filter(|_| !world.nodes[at].is_held() && !is_closed) else {
+        if world.nodes[at].is_held() || is_closed {
+            return;
+        }
+        let Some((_, lineage, rows)) = export else {
             return;
         };
         world.nodes[at].is_known = false;
@@ -303,8 +307,10 @@ fn no_row_is_destroyed_and_no_pod_starts_on_older_data_unless_the_operator_chose
     let events = "backup,cancel,choice,claim applied again,dispute,expiry,failover,fill,mount,move,new claim,\
                   node provided,other volume,recovery,rejection,restore,twin,undone rollback";
     // One seed, which repeats a failure, need not have every event.
-    for event in events.split(',').filter(|_| seeds.end - seeds.start > 1) {
-        assert!(counts.contains_key(event), "no {event}: {counts:?}");
+    if seeds.end - seeds.start > 1 {
+        for event in events.split(',') {
+            assert!(counts.contains_key(event), "no {event}: {counts:?}");
+        }
     }
 }
 

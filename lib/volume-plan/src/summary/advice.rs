@@ -82,8 +82,10 @@ pub fn state_of(inventory: &Inventory<'_>, verdict: &Verdict<'_>) -> Option<Prob
 /// Returns the reason why the owner cannot read its disk. It names the cure for a disk that was replaced.
 fn disk_error<'a>(inventory: &Inventory<'a>) -> Option<&'a str> {
     let status = inventory.status;
-    let report = status.owner_report().filter(|_| !status.is_owner_deleted)?;
-    let mut sources = report.unknown.iter();
+    if status.is_owner_deleted {
+        return None;
+    }
+    let mut sources = status.owner_report()?.unknown.iter();
     let own = sources.find(|source| source.kind == SourceKind::Node)?;
     Some(&own.cause)
 }
@@ -99,10 +101,12 @@ fn remedy_text(inventory: &Inventory<'_>, verdict: &Verdict<'_>, claim: &str) ->
         !is_deleted
     });
     let absent = Vec::from_iter(absent.map(describe_return)).join(", ");
-    let first = match absent.is_empty() {
-        _ if disk_error(inventory).is_some() => "Repair that first if you can. ".into(),
-        true => String::new(),
-        false => format!("If you can, first {absent}. "),
+    let (first, repair) = if disk_error(inventory).is_some() {
+        ("Repair that first if you can. ".into(), "repair that, or ".into())
+    } else if absent.is_empty() {
+        (String::new(), String::new())
+    } else {
+        (format!("If you can, first {absent}. "), format!("{absent}, or "))
     };
     match &verdict.remedy {
         Remedy::None | Remedy::Wait => "The nodes are still looking for copies".into(),
@@ -114,11 +118,6 @@ fn remedy_text(inventory: &Inventory<'_>, verdict: &Verdict<'_>, claim: &str) ->
         Remedy::Reach => format!("No other copy can take its place, so {absent}"),
         Remedy::Resume => format!("{first}{recover} starts its unfinished restore again on another node"),
         Remedy::ProvideNode => {
-            let repair = match absent.is_empty() {
-                _ if disk_error(inventory).is_some() => "repair that, or ".into(),
-                true => String::new(),
-                false => format!("{absent}, or "),
-            };
             format!(
                 "No node can restore a backup now, so {repair}provide a node that is ready and schedulable. Then \
                  run {recover}"

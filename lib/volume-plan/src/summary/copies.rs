@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use serde::Serialize;
-use skiff_protocol::volume::{CopyKind, Id, Status};
+use skiff_protocol::volume::{CopyKind, Id, Status, Task};
 
 use crate::{
     inventory::{Candidate, Inventory, backup_id},
@@ -88,12 +88,12 @@ pub fn describe(
         CopyKind::Backup => "a backup",
     });
     if let Some(volume) = candidate.namesake() {
-        let relation = match candidate.is_of_later_volume(status) {
-            _ if candidate.is_from_gap(status) => {
-                "which had this claim's name until the cluster was restored"
-            }
-            true => "a later volume of this claim's name",
-            false => "another volume of this claim's name",
+        let relation = if candidate.is_from_gap(status) {
+            "which had this claim's name until the cluster was restored"
+        } else if candidate.is_of_later_volume(status) {
+            "a later volume of this claim's name"
+        } else {
+            "another volume of this claim's name"
         };
         kind += &format!(" of {volume}, {relation}");
     }
@@ -124,9 +124,10 @@ pub fn describe(
         let is_lagging = candidate.lineage.tenure == other.lineage.tenure
             && candidate.continues(other)
             && is_live_volume(other);
-        text += &match is_lagging {
-            true => format!(", taken from {}, which may have later writes", other.name()),
-            false => format!(", {} {}", Relation::of(candidate, other).words(), other.name()),
+        text += &if is_lagging {
+            format!(", taken from {}, which may have later writes", other.name())
+        } else {
+            format!(", {} {}", Relation::of(candidate, other).words(), other.name())
         };
     }
     text + ")"
@@ -158,10 +159,7 @@ pub(crate) fn other_copies(inventory: &Inventory<'_>, now: Timestamp) -> Vec<Oth
 
 fn is_assigned(status: &Status, copy: Id) -> bool {
     let placement = &status.placement;
-    placement
-        .handover
-        .as_ref()
-        .is_some_and(|handover| handover.id == copy)
+    placement.order(Task::Handover) == Some(copy)
         || placement.standbys.iter().any(|standby| standby.id == copy)
         || placement.retired.iter().any(|retired| retired.id == copy)
 }

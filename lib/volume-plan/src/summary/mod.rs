@@ -57,19 +57,12 @@ pub fn stale_age(interval: Duration) -> Duration {
 /// Returns the failures of a task, without those of orders that have ended.
 pub fn failures(status: &Status, task: Task) -> impl Iterator<Item = &Failure> {
     let placement = &status.placement;
-    let current = match task {
-        Task::Handover => placement.handover.as_ref().map(|handover| handover.id),
-        Task::Fill => placement.fill.as_ref().map(|fill| fill.id),
-        Task::Standby => placement.standbys.last().map(|standby| standby.id),
-        Task::Verify => placement.verify.as_ref().map(|order| order.id),
-        Task::Backup | Task::Cleanup => None,
-    };
     status.reports.iter().filter_map(move |(node, report)| {
         report.failures.get(&task).filter(|failure| match task {
             // A new order does not make up for the failed one until it succeeds.
             Task::Backup => *node == status.owner && placement.settings.backup_repository.is_some(),
             Task::Cleanup => true,
-            _ => Some(failure.id) == current,
+            _ => Some(failure.id) == placement.order(task),
         })
     })
 }
@@ -169,7 +162,11 @@ impl Summary {
     pub fn of(inventory: &Inventory<'_>, claim: &str, now: Timestamp) -> Self {
         let status = inventory.status;
         let placement = &status.placement;
-        let installed = status.owner_report().and_then(|report| report.installed);
+        let installed = if placement.is_snapshot && placement.epoch == 0 {
+            status.installed()
+        } else {
+            None
+        };
         let standbys = placement.standbys.iter().map(|standby| StandbyCopy {
             node: standby.node.clone(),
             time: status.seal(standby).map(|seal| seal.time),
@@ -179,9 +176,7 @@ impl Summary {
             node: Some(status.owner.clone()).filter(|owner| !owner.is_empty()),
             verdict: (!status.owner.is_empty()).then(|| inventory.verdict().state),
             is_snapshot: placement.is_snapshot,
-            snapshot_time: installed
-                .filter(|_| placement.is_snapshot && placement.epoch == 0)
-                .map(|installed| installed.seal.time),
+            snapshot_time: installed.map(|installed| installed.seal.time),
             activity: Activity::of(status),
             standbys: standbys.collect(),
             last_backup: status.last_backup().map(|backup| LastBackup {

@@ -158,16 +158,9 @@ impl Engine {
 
     /// Returns the backups that the claim's namespace owns. No other is restored, continued or expired.
     fn backups(&self) -> Result<(Vec<catalog::Backup>, Option<StoreError>), StoreError> {
-        self.backups_that(|backup| self.grant.covers(backup))
-    }
-
-    fn backups_that(
-        &self,
-        is_wanted: impl Fn(&catalog::Backup) -> bool,
-    ) -> Result<(Vec<catalog::Backup>, Option<StoreError>), StoreError> {
         let (mut backups, corrupt) =
             catalog::backups(&self.backend.store, &self.backend.dir, &self.grant.key)?;
-        backups.retain(is_wanted);
+        backups.retain(|backup| self.grant.covers(backup));
         Ok((backups, corrupt))
     }
 
@@ -197,7 +190,8 @@ impl Engine {
             self.status.is_unused && self.status.is_later_volume(backup.succession)
         };
         let (mut backups, corrupt) =
-            self.backups_that(|backup| self.grant.covers(backup) || is_awaited(backup))?;
+            catalog::backups(&self.backend.store, &self.backend.dir, &self.grant.key)?;
+        backups.retain(|backup| self.grant.covers(backup) || is_awaited(backup));
         for backup in &mut backups {
             backup.repository.clone_from(&name);
         }

@@ -55,9 +55,10 @@ impl Engine {
     pub fn restore(&self, backup: &Backup, into: &Path, is_resumed: bool) -> Result<Restored, Error> {
         self.extract(backup, into, is_resumed)
             .map_err(|error| self.backend.abort(error))?;
-        let lineage = match backup.volume == self.volume {
-            true => Some(backup.history()),
-            false => backup.history().in_other_volume(),
+        let lineage = if backup.volume == self.volume {
+            Some(backup.history())
+        } else {
+            backup.history().in_other_volume()
         };
         Ok(Restored {
             snapshot: backup.id.clone(),
@@ -113,7 +114,11 @@ impl Engine {
             }
             // A resumed restore keeps directories and the content of files, and recreates everything else. An
             // entry that cannot be inspected is not removed, and so its creation fails.
-            let earlier = fs::symlink_metadata(path).ok().filter(|_| is_resumed);
+            let earlier = if is_resumed {
+                fs::symlink_metadata(path).ok()
+            } else {
+                None
+            };
             let is_kept = earlier.as_ref().is_some_and(|found| {
                 first.is_none() && (found.is_dir() && node.is_dir() || found.is_file() && node.is_file())
             });

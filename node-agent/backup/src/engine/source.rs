@@ -59,10 +59,10 @@ impl Source {
                 }
                 pending[first..].sort_unstable_by(|a, b| b.as_os_str().cmp(a.as_os_str()));
             }
-            let name = path
-                .file_name()
-                .filter(|_| path != self.root)
-                .unwrap_or(ROOT.as_ref());
+            let name = match path.file_name() {
+                Some(name) if path != self.root => name,
+                _ => ROOT.as_ref(),
+            };
             if let Some(node) = attributes::read(&path, name, &stat).at("read the attributes of", &path)? {
                 return Ok(Some((path, node, stat)));
             }

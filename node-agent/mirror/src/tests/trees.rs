@@ -126,9 +126,12 @@ impl Mutator {
         let name = self.pick(&[&b"a"[..], b"a.b", b"a\x01", b"a0", b"b", b"\xff\n"]);
         let old = self.pick(&all);
         let new = self.pick(&dirs).join(OsStr::from_bytes(name));
-        let file = || match old.is_file() {
-            true => File::options().write(true).open(&old),
-            false => Err(io::ErrorKind::InvalidInput.into()),
+        let file = || {
+            if old.is_file() {
+                File::options().write(true).open(&old)
+            } else {
+                Err(io::ErrorKind::InvalidInput.into())
+            }
         };
         let offset = self.size();
         let length = self.size();

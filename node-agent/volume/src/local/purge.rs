@@ -42,7 +42,11 @@ impl Store {
             self.check_unused(&volume.name)?;
             retire(volume)?;
         }
-        let redirected = self.redirected_files().filter(|_| keeps_host_paths);
+        let redirected = if keeps_host_paths {
+            self.redirected_files()
+        } else {
+            None
+        };
         let default = self.default_dir()?;
         let mut is_in_use = redirected.is_some();
         for dir in self.dirs()? {

@@ -178,7 +178,9 @@ impl Store {
         if let Err(error) = staged.rename(name.into()) {
             // The volume gets its name back, unless only the sync has failed. If that cannot be told, the
             // volume stays aside, where it is kept.
-            if let Some(aside) = aside.filter(|_| staged.dir.exists()) {
+            if let Some(aside) = aside
+                && staged.dir.exists()
+            {
                 aside.rename(name.into())?;
             }
             return Err(error);

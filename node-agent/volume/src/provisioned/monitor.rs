@@ -302,9 +302,12 @@ async fn measure(context: &Context, volume: &PersistentVolume) -> Duration {
     let info = info(volume);
     let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.clone());
     let is_bound = volume.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound");
-    let Some(claim) = claim.filter(|_| is_bound && home(volume).is_some()) else {
-        context.stats.set(&name, None);
-        return Duration::ZERO;
+    let claim = match claim {
+        Some(claim) if is_bound && home(volume).is_some() => claim,
+        _ => {
+            context.stats.set(&name, None);
+            return Duration::ZERO;
+        }
     };
     let size = Quantity(info.capacity);
     let capacity = quantity::value(&size).and_then(|bytes| u64::try_from(bytes).ok());

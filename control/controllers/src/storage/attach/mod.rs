@@ -145,7 +145,8 @@ impl Controller {
                     )
                 })
             });
-            match new.or(old).filter(|_| before != after) {
+            match new.or(old) {
+                _ if before == after => Vec::new(),
                 Some(node) if has_attachments(caches, node.name()) => vec![Task::Node(node.name().into())],
                 Some(_) if old.is_none() => vec![Task::Wake],
                 _ => Vec::new(),
@@ -161,14 +162,11 @@ impl Controller {
         });
         this.follow::<PersistentVolumeClaim>(|caches, old, new| {
             let [before, after] = [old, new].map(|claim| claim.map(|c| (c.uid(), matching::volume_name(c))));
-            let volume = new
-                .filter(|_| before != after)
-                .and_then(|claim| bound_volume(caches, claim));
-            Vec::from_iter(
-                volume
-                    .and_then(|volume| VolumeId::of(&volume))
-                    .map(|_| Task::Wake),
-            )
+            if before == after {
+                return Vec::new();
+            }
+            let volume = new.and_then(|claim| VolumeId::of(&*bound_volume(caches, claim)?));
+            Vec::from_iter(volume.map(|_| Task::Wake))
         });
         this.follow::<PersistentVolume>(|_, old, new| {
             let changed =

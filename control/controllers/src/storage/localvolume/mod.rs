@@ -23,7 +23,7 @@ use skiff_support::chain;
 
 use self::plan::{Reclaim, Refusal};
 pub use self::{
-    plan::{has_local_source, source_volume, volume_name},
+    plan::{has_local_source, source_name, source_volume, volume_name},
     restores::record_restore,
 };
 use crate::{
@@ -71,12 +71,7 @@ impl Controller {
         listen::own_keys::<PersistentVolumeClaim>(caches, &queue);
         listen::own_keys::<PersistentVolume>(caches, &queue);
         listen::related::<PersistentVolume>(caches, &queue, |_, old, new| {
-            let Some(claim) = new.or(old).and_then(matching::claim_ref) else {
-                return Vec::new();
-            };
-            let namespace = claim.namespace.clone();
-            let name = claim.name.clone();
-            vec![Key::new(namespace.unwrap_or_default(), name.unwrap_or_default())]
+            Vec::from_iter(new.or(old).and_then(matching::claim_key))
         });
         listen::related::<PersistentVolume>(caches, &queue, |caches, old, _| {
             if old.is_some_and(record::has_invalid_placement) {

@@ -63,7 +63,7 @@ fn is_snapshot(claim: &PersistentVolumeClaim) -> bool {
 }
 
 /// Returns the name in a claim's data source, if that is a claim.
-fn source_name(claim: &PersistentVolumeClaim) -> Option<&str> {
+pub fn source_name(claim: &PersistentVolumeClaim) -> Option<&str> {
     let source = claim.spec.as_ref()?.data_source.as_ref()?;
     (source.kind == "PersistentVolumeClaim" && source.api_group.as_deref().is_none_or(str::is_empty))
         .then_some(&source.name)
@@ -138,9 +138,10 @@ pub fn source(
 
 /// Returns the name of the source volume from which `volume` has yet to be filled.
 pub fn needed_source(volume: &PersistentVolume) -> Option<String> {
-    record::fill_source(&record::placement(volume)?)
-        .filter(|_| !matching::is_released(volume))
-        .map(String::from)
+    if matching::is_released(volume) {
+        return None;
+    }
+    record::fill_source(&record::placement(volume)?).map(String::from)
 }
 
 /// Whether `clone` may have yet to be filled from `source`. With an invalid placement, it may need any other
@@ -246,11 +247,8 @@ fn place(
 ) -> Result<(), Refusal> {
     let restore = claim.annotations().get(RESTORE_FROM);
     let origin = match restore {
-        Some(text) => Some(
-            backup_origin(text)
-                .filter(|_| source.is_none())
-                .ok_or(Refusal::InvalidRestore)?,
-        ),
+        Some(_) if source.is_some() => return Err(Refusal::InvalidRestore),
+        Some(text) => Some(backup_origin(text).ok_or(Refusal::InvalidRestore)?),
         None => source.map(|source| Origin::Volume(source.name().into())),
     };
     let mut status = Status {
@@ -333,16 +331,10 @@ pub fn expand(
 pub fn restore_warning(volume: &PersistentVolume) -> Option<String> {
     let claim = matching::claim_ref(volume)?;
     let uid = volume.annotations().get(super::RETAINED_BY_RESTORE)?;
-    let policy = volume
-        .spec
-        .as_ref()?
-        .persistent_volume_reclaim_policy
-        .as_deref()?;
-    let namespace = claim.namespace.as_deref()?;
-    let name = claim.name.as_deref()?;
-    (claim.uid.as_ref() == Some(uid) && policy == "Retain").then(|| {
+    let key = matching::claim_key(volume)?;
+    (claim.uid.as_ref() == Some(uid) && matching::reclaim_policy(volume) == "Retain").then(|| {
         format!(
-            "The volume of claim {namespace}/{name} was about to be deleted in the restored state, or may have been retained \
+            "The volume of claim {key} was about to be deleted in the restored state, or may have been retained \
              since, so its reclaim policy is now Retain. To use the data once that claim is gone, remove spec.claimRef and create a \
              claim with this volumeName. To delete the data, set the policy to Delete"
         )

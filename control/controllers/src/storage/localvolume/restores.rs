@@ -73,7 +73,9 @@ pub fn guard(
 ) -> Result<(), InvalidRecord> {
     let name = format!("{}/{}", claim.namespace(), claim.name());
     let mut status = Status::of_volume(record::owner(volume), volume.annotations())?;
-    if let Some((_, restores)) = read(caches)?.filter(|_| expects_earlier_data(claim, &status)) {
+    if let Some((_, restores)) = read(caches)?
+        && expects_earlier_data(claim, &status)
+    {
         status.gaps = restores.gaps_of(&name);
     }
     let is_relevant = |word: &str| match Stray::parse(word) {
@@ -111,8 +113,7 @@ pub fn settled(volume: &PersistentVolume, caches: &Caches) -> Option<(Arc<Namesp
     // An invalid record settles nothing. The provisioner and the placement controller report it.
     let (old, before) = read(caches).ok()??;
     let status = Status::of_volume(record::owner(volume), volume.annotations()).ok()?;
-    let claim = matching::claim_ref(volume)?;
-    let name = format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?);
+    let name = matching::claim_key(volume)?.to_string();
     let mut restores = before.clone();
     restores.settle(&name, &Inventory::of(&status, Sight::Records));
     if restores == before {

@@ -76,8 +76,10 @@ impl Pass<'_> {
         }
         placement.backup_deadline = None;
         let since = notes.scheduled.take().unwrap_or(self.now);
-        let has_data = volume.claim.is_some() && !is_unused && placement.fill.is_none();
-        let Some(text) = placement.settings.backup_schedule.as_ref().filter(|_| has_data) else {
+        if volume.claim.is_none() || is_unused || placement.fill.is_some() {
+            return;
+        }
+        let Some(text) = &placement.settings.backup_schedule else {
             return;
         };
         let schedule = match Schedule::new(text, None, since) {
@@ -178,15 +180,9 @@ impl Pass<'_> {
         let volume = &mut self.volumes[index];
         let status = &volume.status;
         let placement = &volume.status.placement;
-        let reported = status
-            .reports
-            .get(&status.owner)
-            .and_then(|report| report.verified.clone());
+        let reported = status.owner_report().and_then(|report| report.verified.clone());
         if let Some(verified) = reported
-            && placement
-                .verify
-                .as_ref()
-                .is_some_and(|order| order.id == verified.order)
+            && placement.order(Task::Verify) == Some(verified.order)
             && placement.verified.as_ref() != Some(&verified)
         {
             volume.announce(

@@ -17,7 +17,8 @@ const MAX_FORMER_OWNERS: usize = 8;
 impl Pass<'_> {
     pub fn clean_up(&mut self, index: usize) {
         // A machine whose Node was deleted may register again in a moment, and then removes its copy.
-        let mut retired = std::mem::take(&mut self.volumes[index].status.placement.retired);
+        let volume = &mut self.volumes[index];
+        let retired = &mut volume.status.placement.retired;
         retired.retain(|Retired { node, cause, .. }| {
             let is_deleted = *cause == Cause::Unneeded && self.caches.nodes.get("", node).is_none();
             !is_deleted
@@ -25,10 +26,7 @@ impl Pass<'_> {
                     .timers
                     .has_lasted(format!("{node} is deleted"), NODE_ABSENCE_LIMIT)
         });
-        let volume = &mut self.volumes[index];
-        volume.status.placement.retired = retired;
         let has_node = |retired: &Retired| self.caches.nodes.get("", &retired.node).is_some();
-        let retired = &mut volume.status.placement.retired;
         let may_linger = |retired: &Retired| retired.cause == Cause::Fenced || !has_node(retired);
         let excess = retired
             .iter()

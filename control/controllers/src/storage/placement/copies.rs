@@ -142,12 +142,14 @@ impl Pass<'_> {
             let message = format!("The volume is not in use: {}", problem.message);
             volume.warnings.push((Severity::Warning, problem.reason, message));
         }
-        let paused = summary::paused_retention(&volume.status, &claim).filter(|_| volume.is_claimed());
+        let paused = summary::paused_retention(&volume.status, &claim);
         if let Some(problem) = summary::left_out(&volume.status) {
             let message = format!("A copy is incomplete: {}", problem.message);
             self.warn(index, problem.reason, message);
         }
-        if let Some(problem) = paused {
+        if let Some(problem) = paused
+            && self.volumes[index].is_claimed()
+        {
             let message = format!("The retention is paused: {}", problem.message);
             self.warn(index, problem.reason, message);
         }

@@ -59,12 +59,8 @@ const GAUGES: [(&str, &str, GaugeReader); 8] = [
         "skiff_volume_backup_failed",
         "Whether the latest attempt at a backup failed",
         |volume, _| {
-            Some(
-                volume
-                    .failure(Task::Backup, volume.status.placement.backup.as_ref()?.id)
-                    .is_some()
-                    .into(),
-            )
+            let order = volume.status.placement.order(Task::Backup)?;
+            Some(volume.failure(Task::Backup, order).is_some().into())
         },
     ),
     (

@@ -106,23 +106,16 @@ fn stranded_key(caches: &Caches, volume: &PersistentVolume) -> Option<Key> {
     if nodes::readiness(caches, record::owner(volume)) != Some(true) {
         return Some(Key::new("", namespace_of(volume)));
     }
-    let name = matching::claim_ref(volume)?.name.as_ref()?;
-    claim_key(&*caches.claims.get(namespace_of(volume), name)?)
+    claim_key(&*caches.claims.get_key(&matching::claim_key(volume)?)?)
 }
 
 /// Whether another volume, or a directory that the cluster does not know, has had the claim's name of this
 /// volume.
 fn has_namesakes(caches: &Caches, volume: &PersistentVolume) -> bool {
-    let claim_of = |volume| {
-        Some((
-            namespace_of(volume),
-            matching::claim_ref(volume)?.name.as_deref()?,
-        ))
-    };
-    let Some((namespace, name)) = claim_of(volume) else {
+    let Some(key) = matching::claim_key(volume) else {
         return false;
     };
-    let claim = format!("{namespace}/{name}");
+    let claim = key.to_string();
     let has_stray = |node: &Arc<Node>| {
         record::inventory(node)
             .filter_map(Stray::parse)
@@ -130,7 +123,7 @@ fn has_namesakes(caches: &Caches, volume: &PersistentVolume) -> bool {
     };
     let volumes = caches.volumes.all();
     let mut released = volumes.iter().filter(|other| matching::is_released(other));
-    released.any(|other| claim_of(other) == Some((namespace, name)))
+    released.any(|other| matching::claim_key(other).as_ref() == Some(&key))
         || caches.nodes.all().iter().any(has_stray)
 }
 

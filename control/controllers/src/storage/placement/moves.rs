@@ -247,7 +247,10 @@ impl Pass<'_> {
     fn check_stall(&mut self, index: usize) -> Result<(), Obstacle> {
         let volume = &self.volumes[index];
         let owner = &volume.status.owner;
-        let Some(Handover { id, to, phase, .. }) = volume.moving().filter(|_| self.is_ready(owner)) else {
+        if !self.is_ready(owner) {
+            return Ok(());
+        }
+        let Some(Handover { id, to, phase, .. }) = volume.moving() else {
             return Ok(());
         };
         let reports = || {
@@ -332,11 +335,8 @@ impl Pass<'_> {
                     controller::start_recovery(status, &node, fill, &[]).ok()
                 });
             }
-        } else if let Some(to) = volume
-            .notes
-            .destination
-            .clone()
-            .filter(|_| volume.handover().is_none())
+        } else if let Some(to) = volume.notes.destination.clone()
+            && volume.handover().is_none()
             && let Err(obstacle) = self.start_moves(&[index], &to)
         {
             self.volumes[index].notes.destination = None;

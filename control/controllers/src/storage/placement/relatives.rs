@@ -3,11 +3,11 @@
 
 use std::collections::HashMap;
 
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use skiff_protocol::volume::{RESTORE_FROM, Relative};
 use skiff_volume_plan::inventory::{Inventory, Sight, State};
 
 use super::{pass::Pass, volume::Volume};
+use crate::storage::localvolume::source_name;
 use crate::{
     machinery::Object,
     storage::{record, volume::matching},
@@ -20,21 +20,17 @@ const MAX_LISTED: usize = 4;
 #[derive(Default)]
 pub struct RelativeIndex(HashMap<String, Vec<usize>>);
 
-fn source_name(claim: &PersistentVolumeClaim) -> Option<&str> {
-    let source = claim.spec.as_ref()?.data_source.as_ref()?;
-    (source.kind == "PersistentVolumeClaim").then_some(&source.name)
-}
-
 impl RelativeIndex {
     pub fn read(volumes: &[Volume]) -> Self {
         let mut by_claim = HashMap::<_, Vec<_>>::new();
         for (index, volume) in volumes.iter().enumerate() {
             let name = match &volume.claim {
-                Some(claim) => source_name(claim).filter(|_| volume.status.placement.is_snapshot),
+                Some(claim) if volume.status.placement.is_snapshot => source_name(claim),
                 None if volume.stored.is_terminating() || record::is_due(&volume.stored) => None,
-                None => matching::claim_ref(&volume.stored)
-                    .filter(|_| matching::is_released(&volume.stored))
-                    .and_then(|claim| claim.name.as_deref()),
+                None if matching::is_released(&volume.stored) => {
+                    matching::claim_ref(&volume.stored).and_then(|claim| claim.name.as_deref())
+                }
+                _ => None,
             };
             if let Some(name) = name {
                 by_claim.entry(name.to_owned()).or_default().push(index);

@@ -41,14 +41,8 @@ pub struct Volume {
 impl Volume {
     /// Reads a volume and finds its claim, but not its pods.
     pub fn read(stored: Arc<PersistentVolume>, caches: &Caches) -> Result<Self, InvalidRecord> {
-        let claim = matching::claim_ref(&stored).and_then(|reference| {
-            let claim = caches
-                .claims
-                .get(reference.namespace.as_ref()?, reference.name.as_ref()?)?;
-            (claim.metadata.uid == reference.uid
-                && ["", stored.name()].contains(&matching::volume_name(&claim)))
-            .then_some(claim)
-        });
+        let claim = matching::referenced_claim(caches, &stored)
+            .filter(|claim| ["", stored.name()].contains(&matching::volume_name(claim)));
         let annotations = stored.annotations();
         let mut status = Status::of_volume(record::owner(&stored), annotations)?;
         status.note_nodes(|name| readiness(caches, name));
@@ -114,12 +108,8 @@ impl Volume {
 
     /// Returns the owner's failure at this task and ID.
     pub fn failure(&self, task: Task, id: Id) -> Option<&Failure> {
-        self.status
-            .reports
-            .get(&self.status.owner)?
-            .failures
-            .get(&task)
-            .filter(|failure| failure.id == id)
+        let failure = self.status.owner_report()?.failures.get(&task)?;
+        (failure.id == id).then_some(failure)
     }
 
     pub fn announce(&mut self, reason: &'static str, message: String) {
@@ -145,15 +135,14 @@ impl Volume {
             self.notes.setback = None;
             self.drain = None;
         }
-        if let Some(fill) = before
-            .fill
-            .as_ref()
-            .filter(|_| self.status.placement.fill.is_none())
+        if let Some(fill) = &before.fill
+            && self.status.placement.fill.is_none()
         {
             self.status.is_unused = false;
-            let installed = self.status.owner_report().and_then(|report| report.installed);
-            if installed.is_some_and(|installed| installed.id == fill.id) {
-                self.note_fill(record::fill_source(&before).is_some());
+            if let Some(installed) = self.status.installed()
+                && installed.id == fill.id
+            {
+                self.note_fill(installed.seal.time, record::fill_source(&before).is_some());
                 // The answer to the request only said that the recovery had begun.
                 if self.notes.recovery == Some(fill.id)
                     && let Some(answer) = self.status.placement.answer.as_mut().filter(|it| it.is_success)
@@ -176,22 +165,12 @@ impl Volume {
         result
     }
 
-    fn note_fill(&mut self, is_clone: bool) {
-        let report = self
-            .status
-            .reports
-            .get(&self.status.owner)
-            .cloned()
-            .unwrap_or_default();
-        let time = report
-            .installed
-            .map(|installed| installed.seal.time)
-            .unwrap_or_default();
+    fn note_fill(&mut self, time: Timestamp, is_clone: bool) {
         let mut message = format!(
             "The volume is ready on node {}, with the data of {time:.3}",
             self.status.owner
         );
-        if let Some(millis) = report.pause_millis.filter(|_| is_clone) {
+        if is_clone && let Some(millis) = self.status.owner_report().and_then(|report| report.pause_millis) {
             message += &format!("; the source's pods were paused for {millis} ms");
         }
         let reason = if self.status.placement.is_snapshot {

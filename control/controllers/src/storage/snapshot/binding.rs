@@ -222,7 +222,9 @@ fn status(caches: &Caches, snapshot: &VolumeSnapshot, content: &VolumeSnapshotCo
 /// that controller would write it again at once, without end.
 async fn report(client: &Client, snapshot: &VolumeSnapshot, status: SnapshotStatus) -> Result<(), Error> {
     let old = &snapshot.status;
-    if let Some(error) = status.error.as_ref().filter(|_| status.error != old.error) {
+    if let Some(error) = &status.error
+        && status.error != old.error
+    {
         client.event(
             snapshot,
             Severity::Warning,

@@ -265,12 +265,10 @@ fn status(
         return Err(Problem::Volume(volume.name().into(), "has lost its data"));
     }
     // After a move, the seal has the time of that move.
-    let installed = state
-        .owner_report()
-        .and_then(|report| report.installed)
-        .filter(|_| state.placement.epoch == 0);
-    let created = volume.metadata.creation_timestamp.as_ref().map(|time| time.0);
-    let time = installed.map(|installed| installed.seal.time).or(created);
+    let time = match state.installed() {
+        Some(installed) if state.placement.epoch == 0 => Some(installed.seal.time),
+        _ => volume.metadata.creation_timestamp.as_ref().map(|time| time.0),
+    };
     Ok(ContentStatus {
         snapshot_handle: Some(volume.name().into()),
         creation_time: content
@@ -326,14 +324,9 @@ async fn finalize(client: &Client, content: &VolumeSnapshotContent) -> Result<()
             set_policy(&mut new, "Delete");
         }
         client.patch(&*volume, &new, "").await?;
-        claim = matching::claim_ref(&volume).and_then(|bound| {
-            let claim = caches
-                .claims
-                .get(bound.namespace.as_ref()?, bound.name.as_ref()?)?;
-            (claim.metadata.uid == bound.uid).then_some(claim)
-        });
+        claim = matching::referenced_claim(caches, &volume);
     }
-    if let Some(claim) = claim.filter(|_| deletes) {
+    if deletes && let Some(claim) = claim {
         client.delete(&*claim, DeleteOptions::default()).await?;
     }
     client

@@ -149,10 +149,11 @@ impl VolumeSnapshotContent {
 
     /// Returns the name of the volume with the snapshot's data, once the snapshot is taken.
     pub fn handle(&self) -> Option<&str> {
+        if !self.is_ours() {
+            return None;
+        }
         let given = self.spec.source.snapshot_handle.as_deref();
-        given
-            .or(self.status.snapshot_handle.as_deref())
-            .filter(|_| self.is_ours())
+        given.or(self.status.snapshot_handle.as_deref())
     }
 
     pub fn snapshot_key(&self) -> Key {

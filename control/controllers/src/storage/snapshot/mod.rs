@@ -112,8 +112,9 @@ impl Controller {
         listen::related::<PersistentVolumeClaim>(caches, &queue, |caches, old, new| {
             let state =
                 |claim: &PersistentVolumeClaim| (claim.metadata.uid.clone(), matching::is_bound(claim));
-            let Some(claim) = new.or(old).filter(|_| old.map(state) != new.map(state)) else {
-                return Vec::new();
+            let claim = match new.or(old) {
+                Some(claim) if old.map(state) != new.map(state) => claim,
+                _ => return Vec::new(),
             };
             let mut snapshots = caches.snapshots.in_namespace(claim.namespace());
             snapshots
@@ -236,12 +237,13 @@ pub fn restorable(
     if !content.is_ours() {
         return Err("belongs to another driver");
     }
-    let handle = content
-        .handle()
-        .filter(|_| content.status.ready_to_use == Some(true));
-    handle
-        .and_then(|handle| content::volume(caches, &content, handle).ok())
-        .ok_or("is not ready")
+    if content.status.ready_to_use == Some(true)
+        && let Some(handle) = content.handle()
+        && let Ok(volume) = content::volume(caches, &content, handle)
+    {
+        return Ok(volume);
+    }
+    Err("is not ready")
 }
 
 fn with_finalizer<T: Object>(object: &T, name: &str) -> T {

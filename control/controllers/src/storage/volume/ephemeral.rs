@@ -39,7 +39,7 @@ impl Controller {
         });
         listen::related::<PersistentVolumeClaim>(&client.caches, &queue, |_, old, new| {
             // A deleted claim frees the name `<pod>-<volume>`, and both parts may contain dashes.
-            let Some(claim) = old.filter(|_| new.is_none()) else {
+            let (Some(claim), None) = (old, new) else {
                 return Vec::new();
             };
             let dashes = claim.name().match_indices('-');

@@ -139,6 +139,26 @@ pub fn claim_ref(volume: &PersistentVolume) -> Option<&ObjectReference> {
     volume.spec.as_ref()?.claim_ref.as_ref()
 }
 
+/// Returns the key of the claim in a volume's `claimRef`.
+pub fn claim_key(volume: &PersistentVolume) -> Option<Key> {
+    let reference = claim_ref(volume)?;
+    let namespace = reference.namespace.as_deref().filter(|n| !n.is_empty())?;
+    Some(Key::new(namespace, reference.name.as_deref()?))
+}
+
+/// Returns the claim that has the name and the UID in a volume's `claimRef`.
+pub fn referenced_claim(caches: &Caches, volume: &PersistentVolume) -> Option<Arc<PersistentVolumeClaim>> {
+    let claim = caches.claims.get_key(&claim_key(volume)?)?;
+    (claim.metadata.uid == claim_ref(volume)?.uid).then_some(claim)
+}
+
+/// Returns a volume's reclaim policy.
+pub fn reclaim_policy(volume: &PersistentVolume) -> &str {
+    let spec = volume.spec.as_ref();
+    let policy = spec.and_then(|s| s.persistent_volume_reclaim_policy.as_deref());
+    policy.unwrap_or("Retain")
+}
+
 /// Whether the volume's `claimRef` names this claim. A reference without a UID matches any claim of that
 /// name.
 pub fn is_reserved_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {

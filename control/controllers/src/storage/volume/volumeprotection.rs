@@ -5,7 +5,7 @@ use std::{future::ready, sync::Arc};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_resources::kinds::persistent_volume::PROTECTION_FINALIZER;
 
-use super::{binder::claim_key, finalizer, matching};
+use super::{finalizer, matching};
 use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Worker, listen};
 
 /// The controller of the `kubernetes.io/pv-protection` finalizer.
@@ -36,12 +36,14 @@ impl Controller {
             return Ok(None);
         };
         // The volume's phase is written after the claim's `volumeName`.
-        let claim = claim_key(&volume).and_then(|key| caches.claims.get_key(&key));
+        let claim = matching::claim_key(&volume).and_then(|key| caches.claims.get_key(&key));
         let is_bound = matching::volume_phase(&volume) == "Bound"
             || claim.is_some_and(|claim| {
                 matching::volume_name(&claim) == volume.name() && matching::is_reserved_for(&volume, &claim)
             });
-        let claim = claim_key(&volume).map(|key| key.to_string()).unwrap_or_default();
+        let claim = matching::claim_key(&volume)
+            .map(|key| key.to_string())
+            .unwrap_or_default();
         let user = is_bound.then(|| format!("claim {claim}, to which the volume is bound"));
         finalizer::reconcile(
             &self.client,

@@ -170,19 +170,7 @@ impl FromStr for Lineage {
     }
 }
 
-impl TryFrom<String> for Lineage {
-    type Error = InvalidLineage;
-
-    fn try_from(text: String) -> Result<Self, InvalidLineage> {
-        text.parse()
-    }
-}
-
-impl From<Lineage> for String {
-    fn from(lineage: Lineage) -> Self {
-        lineage.to_string()
-    }
-}
+convert_as_text!(Lineage);
 
 /// The generations that several lineages cover together. Through a chain of backups, an ancestry reaches
 /// further back than one lineage does.

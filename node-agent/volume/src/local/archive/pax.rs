@@ -81,9 +81,8 @@ pub fn xattrs(records: &Records) -> io::Result<Xattrs> {
     xattrs.retain(|name, _| is_portable(name) && NAMESPACES.iter().any(|prefix| name.starts_with(prefix)));
     for kind in ["access", "default"] {
         let name = format!("system.posix_acl_{kind}").into_bytes();
-        if let Some(text) = records
-            .get(&format!("SCHILY.acl.{kind}"))
-            .filter(|_| !xattrs.contains_key(&name))
+        if !xattrs.contains_key(&name)
+            && let Some(text) = records.get(&format!("SCHILY.acl.{kind}"))
         {
             let refusal = || {
                 invalid(

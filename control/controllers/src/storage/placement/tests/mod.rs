@@ -483,7 +483,8 @@ async fn a_move_that_is_silent_or_fails_in_circles_lets_the_pods_return() {
         let id = status.placement.handover.as_ref().map(|handover| handover.id);
         fail(report, Task::Handover, id);
         report.sealed.clear();
-        report.progress = id.filter(|_| report.progress.is_none()).map(|id| Progress {
+        let id = if report.progress.is_none() { id } else { None };
+        report.progress = id.map(|id| Progress {
             id,
             bytes: 1,
             total_bytes: 2,

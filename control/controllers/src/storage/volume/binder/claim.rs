@@ -164,13 +164,13 @@ fn assign_default_class(claim: &PersistentVolumeClaim, classes: &[Arc<StorageCla
     let newest = defaults
         .rev()
         .max_by_key(|class| &class.metadata.creation_timestamp);
-    match newest.filter(|_| is_unset) {
-        Some(class) => {
+    match newest {
+        Some(class) if is_unset => {
             let mut new = Box::new(claim.clone());
             new.spec.get_or_insert_default().storage_class_name = class.metadata.name.clone();
             Write::Claim(new).into()
         }
-        None => {
+        _ => {
             let message = "no persistent volumes available for this claim and no storage class is set";
             Event::normal("FailedBinding", message).into()
         }
@@ -276,7 +276,7 @@ fn report_attributes(claim: &PersistentVolumeClaim, driver: Option<&str>) -> Pla
     let current = status.current_volume_attributes_class_name.as_ref();
     let lacking = wanted.filter(|name| !name.is_empty() && current != Some(*name));
     if let Some(driver) = driver {
-        let Some(name) = lacking.filter(|_| status.modify_volume_status.is_none()) else {
+        let (Some(name), None) = (lacking, &status.modify_volume_status) else {
             return Plan::default();
         };
         let message = format!("waiting for the resizer of {driver} to apply VolumeAttributesClass {name:?}");

@@ -17,7 +17,7 @@ use k8s_openapi::api::{
 };
 use skiff_objects::{Conditions as _, PodFacts as _};
 
-use super::matching::{self, claim_ref, volume_name};
+use super::matching::{self, claim_key, claim_ref, volume_name};
 use crate::machinery::{self, Caches, Client, Key, Object, Outcome, Queue, Severity, Worker, listen};
 use crate::storage::{localvolume, snapshot};
 
@@ -170,13 +170,6 @@ impl Controller {
             self.client.event(object, event.kind, event.reason, event.message);
         }
     }
-}
-
-/// Returns the key of the claim in a volume's `claimRef`.
-pub(super) fn claim_key(volume: &PersistentVolume) -> Option<Key> {
-    let reference = claim_ref(volume)?;
-    let namespace = reference.namespace.as_deref().filter(|n| !n.is_empty())?;
-    Some(Key::new(namespace, reference.name.as_deref()?))
 }
 
 fn claims_where(caches: &Caches, wanted: impl Fn(&PersistentVolumeClaim) -> bool) -> Vec<Key> {

@@ -6,8 +6,8 @@ use super::Event;
 use crate::{
     machinery::Object,
     storage::volume::matching::{
-        self, BOUND_BY_CONTROLLER, Mismatch, PROVISIONED_BY, claim_ref, is_released, volume_name,
-        volume_phase,
+        self, BOUND_BY_CONTROLLER, Mismatch, PROVISIONED_BY, claim_ref, is_released, reclaim_policy,
+        volume_name, volume_phase,
     },
 };
 
@@ -30,12 +30,6 @@ pub fn has_provisioner(volume: &PersistentVolume) -> bool {
     let provisioner = volume.annotations().get(PROVISIONED_BY);
     provisioner.is_some_and(|name| !name.starts_with("kubernetes.io/"))
         || volume.spec.as_ref().is_some_and(|s| s.csi.is_some())
-}
-
-fn reclaim_policy(volume: &PersistentVolume) -> &str {
-    let spec = volume.spec.as_ref();
-    let policy = spec.and_then(|s| s.persistent_volume_reclaim_policy.as_deref());
-    policy.unwrap_or("Retain")
 }
 
 /// Plans the next step. `claim` is the claim with the name in the volume's `claimRef`.
