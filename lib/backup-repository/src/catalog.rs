@@ -9,8 +9,8 @@ use std::{
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use skiff_protocol::volume::{
-    Ancestry, Content, CopyKind, Generation, HeldCopy, Lineage, Namesake, Provenance, SourceKind, Succession,
-    UnknownSource,
+    Ancestry, Content, CopyKind, Generation, HeldCopy, Lineage, Predecessor, Provenance, SourceKind,
+    Succession, UnknownSource,
 };
 use skiff_volume_plan::inventory::{Backups, backup_id};
 
@@ -100,7 +100,7 @@ pub struct Description {
     pub earlier: Vec<Generation>,
     /// See [`Backup::shape`].
     pub shape: Shape,
-    /// The volume's place among those that have borne the claim's name. Release 0.4.0 recorded none.
+    /// The volume's place among those that have had the claim's name. Release 0.4.0 recorded none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub succession: Option<Succession>,
 }
@@ -115,12 +115,12 @@ impl Backup {
     pub fn history(&self) -> Lineage {
         self.lineage
             .clone()
-            .unwrap_or_else(|| Lineage::of_old_copy(self.time))
+            .unwrap_or_else(|| Lineage::for_old_copy(self.time))
     }
 
     /// Describes the backup for the inventory of the claim whose present volume is `volume`.
     pub fn held(&self, volume: &str) -> HeldCopy {
-        let namesake = (self.volume != volume).then(|| Namesake {
+        let predecessor = (self.volume != volume).then(|| Predecessor {
             volume: self.volume.clone(),
             succession: self.succession,
         });
@@ -133,7 +133,7 @@ impl Backup {
             }),
             provenance: Provenance {
                 repository: Some(self.repository.clone()).filter(|name| !name.is_empty()),
-                namesake,
+                predecessor,
                 is_rejected: self.rejected,
                 is_superseded: self.superseded,
             },

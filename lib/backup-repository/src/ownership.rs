@@ -32,12 +32,12 @@ impl Owner {
     /// Describes a Namespace that the store created at `create_revision`. `cluster_uid` is the UID of the
     /// namespace `kube-system`.
     pub fn new(namespace: &Value, create_revision: u64, cluster_uid: &str) -> Self {
-        let Adoption { uid, from } = Adoption::of_namespace(namespace);
+        let Adoption { uid, from } = Adoption::from_namespace(namespace);
         let created = namespace["metadata"]["creationTimestamp"].as_str();
         Self {
             uid,
             adopted: from,
-            cluster: Id::of_digest(Sha256::digest(cluster_uid).into()),
+            cluster: Id::from_digest(Sha256::digest(cluster_uid).into()),
             // A namespace of unknown age gets no backup on account of its time.
             created: created
                 .and_then(|text| text.parse().ok())

@@ -258,7 +258,7 @@ fn abandon(status: &mut Status, abandons: &[Id]) {
     // no user was shown.
     let mut own = None;
     if status.placement.fill.is_none() && Inventory::of(status, Sight::Records).may_be_written() {
-        own = status.lineage().map(|lineage| lineage.tenure);
+        own = status.lineage().map(|lineage| lineage.incarnation);
     }
     let abandoning = &mut status.placement.abandoning;
     for id in abandons.iter().copied().chain(own) {

@@ -14,12 +14,12 @@ pub(crate) fn sealed_standby(status: &Status, standby: &Standby) -> Option<Candi
         kind: CopyKind::Standby,
         id: standby.id,
         content: Some(Content {
-            lineage: Lineage::of_old_copy(seal.time),
+            lineage: Lineage::for_old_copy(seal.time),
             time: seal.time,
         }),
         provenance: Provenance::default(),
     };
-    Candidate::of(&standby.node, &copy, status)
+    Candidate::new(&standby.node, &copy, status)
 }
 
 /// Whether a candidate is a standby copy of which only the time is known.

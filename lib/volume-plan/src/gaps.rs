@@ -59,9 +59,9 @@ impl Restores {
             return;
         }
         let successions = verdict
-            .rivals
+            .conflicts
             .iter()
-            .filter_map(|copy| copy.provenance.namesake.as_ref()?.succession);
+            .filter_map(|copy| copy.provenance.predecessor.as_ref()?.succession);
         let is_shown = |gap: &&Gap| successions.clone().any(|other| gap.contains(other.revision));
         let Some(until) = self.gaps_of(claim).iter().rfind(is_shown).map(|gap| gap.until) else {
             return;

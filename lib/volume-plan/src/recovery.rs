@@ -78,7 +78,9 @@ pub fn unprompted(inventory: &Inventory<'_>, are_all_nodes_ready: impl FnOnce() 
         return None;
     }
     match plan(inventory, None, None) {
-        Ok(Plan::Use(chosen, action)) if chosen.kind == CopyKind::Backup && chosen.namesake().is_none() => {
+        Ok(Plan::Use(chosen, action))
+            if chosen.kind == CopyKind::Backup && chosen.predecessor().is_none() =>
+        {
             Some(action)
         }
         _ => None,

@@ -87,8 +87,11 @@ fn a_retired_standby_copy_is_deleted_only_if_the_volume_had_all_its_writes() {
 
 #[test]
 fn an_old_standby_copy_stays_until_the_owner_has_reported_its_volume() {
-    let [old_volume, old_copy] =
-        [Lineage::of_old_volume(), Lineage::of_old_copy(Default::default())].map(String::from);
+    let [old_volume, old_copy] = [
+        Lineage::for_old_volume(),
+        Lineage::for_old_copy(Default::default()),
+    ]
+    .map(String::from);
     for (has_reported, expected) in [(false, None), (true, Some(Change::Discard(STANDBY)))] {
         let mut status = status(&old_volume, &old_copy);
         if !has_reported {
@@ -115,8 +118,11 @@ fn an_old_standby_copy_stays_until_the_owner_has_reported_its_volume() {
 
 #[test]
 fn an_unassigned_copy_is_retired_only_if_it_can_be_compared_with_a_reported_volume() {
-    let [old_volume, old_copy] =
-        [Lineage::of_old_volume(), Lineage::of_old_copy(Default::default())].map(String::from);
+    let [old_volume, old_copy] = [
+        Lineage::for_old_volume(),
+        Lineage::for_old_copy(Default::default()),
+    ]
+    .map(String::from);
     for (volume, standby, has_report, is_retired) in [
         ("7 0 7:9", "7 0 7:4", true, true),
         ("7 0 7:9", "7 0 7:4", false, false),

@@ -54,7 +54,7 @@ pub struct Subject<'a> {
 
 /// The repository that an inspection reads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Inspected {
+pub enum InspectionTarget {
     /// The repository of this name.
     Named(String),
     /// The repository of the volume's settings, which must also be ready for a backup.
@@ -63,7 +63,7 @@ pub enum Inspected {
 
 /// A backup that is complete and verified.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Saved {
+pub struct SavedBackup {
     /// The ID of the restic snapshot.
     pub snapshot: String,
     /// The bytes that the backup added to the repository.
@@ -83,7 +83,7 @@ pub enum Selection {
 
 /// A backup that was restored.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Restored {
+pub struct RestoredBackup {
     /// The ID of the restic snapshot.
     pub snapshot: String,
     /// The time of the data. The backup has every write before it.
@@ -150,10 +150,10 @@ pub async fn repositories(subject: Subject<'_>) -> Result<Vec<String>, Error> {
 ///
 /// # Errors
 /// Fails if the repository cannot be read. Before a backup, also fails if that would have to wait for a lock.
-pub async fn inspect(subject: Subject<'_>, inspected: Inspected) -> Result<Backups, Error> {
+pub async fn inspect(subject: Subject<'_>, inspected: InspectionTarget) -> Result<Backups, Error> {
     let (contact_timeout, listing_timeout) = match inspected {
-        Inspected::Named(_) => (CONTACT_TIMEOUT, LISTING_TIMEOUT),
-        Inspected::BeforeBackup => (STALL_TIMEOUT, STALL_TIMEOUT),
+        InspectionTarget::Named(_) => (CONTACT_TIMEOUT, LISTING_TIMEOUT),
+        InspectionTarget::BeforeBackup => (STALL_TIMEOUT, STALL_TIMEOUT),
     };
     let mut worker = Worker::start(subject, Task::Inspect(inspected), Path::new("/"), None).await?;
     let contact = timeout(contact_timeout, worker.result::<()>(&|_, _| ())).await;
@@ -179,7 +179,7 @@ pub async fn back_up(
     tree: &Path,
     content: Content,
     rate: Option<u64>,
-) -> Result<Saved, Error> {
+) -> Result<SavedBackup, Error> {
     let keep = subject.status.placement.settings.backup_keep.clone();
     let mut worker = Worker::start(subject, Task::BackUp { content, keep }, tree, rate).await?;
     let saved = worker.result(&|_, _| ()).await?;
@@ -219,7 +219,7 @@ pub async fn restore(
     into: &Path,
     rate: Option<u64>,
     progress: &(dyn Fn(u64, u64) + Sync),
-) -> Result<Restored, Error> {
+) -> Result<RestoredBackup, Error> {
     Worker::start(subject, Task::Restore(backup), into, rate)
         .await?
         .result(progress)
@@ -318,9 +318,12 @@ async fn ask<T: DeserializeOwned>(
 ) -> Result<T, Error> {
     let request = AccessRequest {
         volume: volume.into(),
-        is_backup: matches!(task, Task::BackUp { .. } | Task::Inspect(Inspected::BeforeBackup)),
+        is_backup: matches!(
+            task,
+            Task::BackUp { .. } | Task::Inspect(InspectionTarget::BeforeBackup)
+        ),
         repository: match task {
-            Task::Inspect(Inspected::Named(name)) => Some(name.clone()),
+            Task::Inspect(InspectionTarget::Named(name)) => Some(name.clone()),
             _ => None,
         },
         operation,

@@ -23,7 +23,7 @@ use skiff_protocol::volume::{Content, Status};
 use skiff_sys::process::exit;
 
 use crate::{
-    Inspected, Selection,
+    InspectionTarget, Selection,
     engine::{At as _, Engine, Error, prepare_restore},
 };
 
@@ -62,7 +62,7 @@ pub(crate) enum Task {
     Restore(Selection),
     /// An inspection, which has three steps: reaching the repository, listing it, and recording the rejected
     /// backups.
-    Inspect(Inspected),
+    Inspect(InspectionTarget),
 }
 
 /// A line of the worker's output.
@@ -144,7 +144,7 @@ fn run(job: Job, permits: Permits) -> Result<(), Error> {
     let here = Path::new(".");
     match job.task {
         Task::Inspect(inspected) => {
-            if matches!(inspected, Inspected::BeforeBackup) {
+            if matches!(inspected, InspectionTarget::BeforeBackup) {
                 engine.prepare_backup()?;
             }
             send(&Message::Done(Value::Null));

@@ -84,7 +84,7 @@ pub(crate) async fn keep(context: Arc<Context>) {
 /// Adds, updates or removes one driver. The entries of others stay, because they may be about to register
 /// with a new agent.
 pub(crate) async fn sync(context: &Context, driver: &str) -> Result<(), Error> {
-    let _turn = context.announcing.lock().await;
+    let _guard = context.announcing.lock().await;
     let instance = context.instance(driver);
     let info = instance.as_ref().map(|instance| &instance.info);
     let node = context.api.get(&context.node_path()).await?;

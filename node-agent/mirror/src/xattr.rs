@@ -83,8 +83,12 @@ pub(crate) fn acl_permissions(xattrs: &Xattrs) -> Option<u32> {
         .get(&b"system.posix_acl_access"[..])?
         .get(4..)?
         .as_chunks::<8>();
-    let of = |tag| Some(u32::from(entries.iter().find(|entry| entry[0] == tag)?[2] & 0o7));
-    Some(of(OWNER)? << 6 | of(MASK).or_else(|| of(GROUP))? << 3 | of(OTHER)?)
+    let permissions = |tag| Some(u32::from(entries.iter().find(|entry| entry[0] == tag)?[2] & 0o7));
+    Some(
+        permissions(OWNER)? << 6
+            | permissions(MASK).or_else(|| permissions(GROUP))? << 3
+            | permissions(OTHER)?,
+    )
 }
 
 /// Makes `wanted` the portable attributes of a file or of a symlink itself. Returns whether that changed any.

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use crate::{
     context::{Context, unblock},
     error::Error,
-    findings::Results,
+    results::Results,
 };
 
 /// Decides how many passes run before the writers stop: until one is short, or no longer much shorter than

@@ -6,10 +6,10 @@ use std::{sync::Arc, time::Duration};
 use futures::future::join_all;
 use skiff_protocol::volume::{Id, SourceKind, Status, UnknownSource};
 use skiff_support::{backoff, chain};
-use skiff_volume_backup::{Inspected, Subject};
+use skiff_volume_backup::{InspectionTarget, Subject};
 use skiff_volume_plan::{
     inventory::{Backups, State},
-    node::{Inspection, Occasion, View},
+    node::{Inspection, InspectionKey, View},
 };
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
@@ -34,7 +34,7 @@ const RETRY_PERIOD: Duration = Duration::from_secs(1);
 pub(crate) struct Inspector {
     context: Arc<Context>,
     name: String,
-    running: Option<(Occasion, AbortOnDropHandle<Backups>)>,
+    running: Option<(InspectionKey, AbortOnDropHandle<Backups>)>,
     /// When the latest inspection ended.
     ended: Option<Instant>,
     /// The scan that had been ordered when the latest inspection began.
@@ -177,7 +177,7 @@ async fn inspect(
             return Err(skiff_volume_backup::Error::Silent);
         }
     }
-    let result = skiff_volume_backup::inspect(subject, Inspected::Named(repository.into())).await;
+    let result = skiff_volume_backup::inspect(subject, InspectionTarget::Named(repository.into())).await;
     if matches!(result, Err(skiff_volume_backup::Error::Silent)) {
         context
             .silent_repositories
@@ -189,7 +189,7 @@ async fn inspect(
 
 /// Inspects the volume's own repository again, before a backup to it.
 pub(crate) async fn refresh(context: &Context, subject: Subject<'_>) -> Result<(), Error> {
-    let backups = skiff_volume_backup::inspect(subject, Inspected::BeforeBackup).await?;
+    let backups = skiff_volume_backup::inspect(subject, InspectionTarget::BeforeBackup).await?;
     let repository = subject.status.placement.settings.backup_repository.as_deref();
     // Without an earlier inspection, the volume's verdict is unknown, and the backup waits.
     if let Some((mut inspection, repository)) = context.volumes.inspection(subject.volume).zip(repository) {

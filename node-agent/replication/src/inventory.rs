@@ -116,12 +116,12 @@ async fn publish(
     let node = &context.node.name;
     let known = context.node.object.borrow().clone();
     // A directory is created after its PersistentVolume, and before that gets the annotation `CREATED`. So
-    // the strays are read before the objects, and the missing directories after them.
+    // the orphans are read before the objects, and the missing directories after them.
     let store = context.store.clone();
     let listed =
         unblock(move || Ok::<_, StoreError>((!store.unavailable()?.is_empty(), store.own_volumes()?)));
     let mut failure = None;
-    let (lacks_disk, mut strays) = listed.await.unwrap_or_else(|error| {
+    let (lacks_disk, mut orphans) = listed.await.unwrap_or_else(|error| {
         failure = Some(error);
         (true, BTreeMap::new())
     });
@@ -144,7 +144,7 @@ async fn publish(
     rescanned.iter().for_each(|name| context.wake(name));
     *seen = present;
 
-    strays.retain(|name, _| !memberships.contains_key(name) && !owned.contains_key(name));
+    orphans.retain(|name, _| !memberships.contains_key(name) && !owned.contains_key(name));
     let is_in_doubt = |(name, volume): &(&String, &PartialObjectMeta<PersistentVolume>)| {
         let directories = seen.get(*name).into_iter().flatten();
         let is_plain = match Vec::from_iter(directories)[..] {
@@ -155,21 +155,21 @@ async fn publish(
         !is_plain && !memberships.contains_key(*name) && volume.metadata.deletion_timestamp.is_none()
     };
     let in_doubt = BTreeSet::from_iter(owned.iter().filter(is_in_doubt).map(|(name, _)| name.clone()));
-    if !memberships.is_empty() || !strays.is_empty() || !in_doubt.is_empty() {
+    if !memberships.is_empty() || !orphans.is_empty() || !in_doubt.is_empty() {
         context.volumes.has_placement().cancel();
     }
-    // If there is no room for all strays, the latest come first.
-    let mut strays = Vec::from_iter(strays);
-    strays.sort_by_key(|(_, stray)| {
-        let succession = stray.as_ref().and_then(|stray| stray.namesake.succession);
+    // If there is no room for all orphans, the latest come first.
+    let mut orphans = Vec::from_iter(orphans);
+    orphans.sort_by_key(|(_, orphan)| {
+        let succession = orphan.as_ref().and_then(|orphan| orphan.predecessor.succession);
         Reverse(succession.map(|succession| succession.revision))
     });
-    let described = strays
+    let described = orphans
         .iter()
-        .filter_map(|(_, stray)| Some(stray.as_ref()?.to_string()));
+        .filter_map(|(_, orphan)| Some(orphan.as_ref()?.to_string()));
     let names = in_doubt
         .into_iter()
-        .chain(strays.iter().map(|(name, _)| name.clone()));
+        .chain(orphans.iter().map(|(name, _)| name.clone()));
     let kept = match annotation(known.as_deref()) {
         Some(earlier) if failure.is_some() => earlier.as_str(),
         _ => "",

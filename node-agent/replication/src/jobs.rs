@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use skiff_mirror::{Control, Replica};
 use skiff_protocol::volume::{Backup, Content, Id, Installed, Origin, Quiesce, Seal, Status, Verification};
 use skiff_volume::local::{Label, Staging, VolumePin};
-use skiff_volume_backup::{Restored, Selection, Subject};
+use skiff_volume_backup::{RestoredBackup, Selection, Subject};
 use skiff_volume_plan::node::Job;
 use tracing::info;
 
@@ -18,9 +18,9 @@ use crate::{
     context::{self, CancelOnDrop, Context, unblock},
     disk::{checkpoint_dir, log_failed_removal},
     error::Error,
-    findings::Results,
     inspection,
     offer::Offer,
+    results::Results,
     send::send,
     slots::Slot,
 };
@@ -211,7 +211,7 @@ impl Attempt {
         .await
     }
 
-    async fn restore(&self, backup: Selection, staging: &Staging) -> Result<Restored, Error> {
+    async fn restore(&self, backup: Selection, staging: &Staging) -> Result<RestoredBackup, Error> {
         let node = &self.context.node;
         let name = self.object.name_any();
         let data = staging.data();
@@ -231,7 +231,7 @@ impl Attempt {
                 let backup = backup.clone().map_or(Selection::Latest, Selection::Id);
                 let epoch = self.status.placement.epoch;
                 let restored = self.restore(backup, &staging).await;
-                restored.map(|Restored { time, lineage, .. }| {
+                restored.map(|RestoredBackup { time, lineage, .. }| {
                     let content = lineage.map(|lineage| Content { lineage, time });
                     (Seal { epoch, time }, content)
                 })

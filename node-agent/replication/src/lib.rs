@@ -19,16 +19,16 @@ mod disk;
 mod earlier_releases;
 mod error;
 mod export;
-mod findings;
 mod inspection;
 mod inventory;
 mod jobs;
 mod offer;
 mod receive;
+mod results;
+mod schedule;
 mod send;
 mod slots;
 mod stream;
-mod timetable;
 mod worker;
 
 use std::{collections::BTreeSet, sync::Arc};

@@ -39,7 +39,11 @@ impl Handler for Receiver {
 
 /// Checks an offer against the placement. Returns the copy that it is for, or `None` if that copy is
 /// complete.
-async fn judge(context: &Context, from: &str, offer: &Offer) -> Result<Option<(CopyKind, Info)>, Error> {
+async fn check_offer(
+    context: &Context,
+    from: &str,
+    offer: &Offer,
+) -> Result<Option<(CopyKind, Info)>, Error> {
     let (object, status) = context.read(&offer.volume).await?;
     context.volumes.has_placement().cancel();
     let store = context.store.clone();
@@ -79,9 +83,9 @@ async fn receive(
     };
     // The offer is checked twice: first so that only the owner can end a reception, and again because that
     // reception may have completed the copy.
-    judge(context, from, &offer).await?;
-    let (turn, stop) = context.preempt(&offer.volume, offer.id).await;
-    let Some((kind, info)) = judge(context, from, &offer).await? else {
+    check_offer(context, from, &offer).await?;
+    let (lock, stop) = context.preempt(&offer.volume, offer.id).await;
+    let Some((kind, info)) = check_offer(context, from, &offer).await? else {
         let mut response = Response::new(empty());
         *response.status_mut() = StatusCode::NO_CONTENT;
         return Ok(response);
@@ -89,10 +93,10 @@ async fn receive(
     let store = context.store.clone();
     let name = offer.volume.clone();
     let id = offer.id;
-    // The tuple is dropped in this order, so that the next holder of the turn finds the copy unlocked.
+    // The tuple is dropped in this order, so that the next holder of the lock finds the copy unlocked.
     let mut held = unblock(move || {
         let copy = store.pin_copy(&name, kind, id, &info)?;
-        Ok::<_, Error>((Replica::open(copy.volume.dir())?, copy, turn))
+        Ok::<_, Error>((Replica::open(copy.volume.dir())?, copy, lock))
     })
     .await?;
     let input = Reader::new(request.into_body(), &context.incoming, &stop);

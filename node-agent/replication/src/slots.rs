@@ -18,7 +18,7 @@ pub(crate) enum SlotKind {
 }
 
 impl SlotKind {
-    pub fn of(job: &Job) -> Self {
+    pub fn for_job(job: &Job) -> Self {
         match job {
             Job::Precopy(..) => Self::Precopy,
             Job::FinalCopy(..) => Self::FinalCopy,

@@ -34,9 +34,9 @@ use crate::{
     jobs::Attempt,
     offer::Offer,
     results::{Results, shorten},
+    schedule::JobSchedule,
     send,
     slots::{Slot, SlotKind},
-    timetable::Timetable,
 };
 
 /// The time between rounds when nothing happens.
@@ -60,7 +60,7 @@ struct RunningJob {
 struct Worker {
     context: Arc<Context>,
     name: String,
-    timetable: Timetable,
+    schedule: JobSchedule,
     running: Option<RunningJob>,
     /// The slots that due jobs wait for.
     wanted: Vec<(SlotKind, String)>,
@@ -80,7 +80,7 @@ pub(crate) async fn run(context: Arc<Context>, name: String, mut is_member: watc
     let mut worker = Worker {
         context: Arc::clone(&context),
         name: name.clone(),
-        timetable: Timetable::default(),
+        schedule: JobSchedule::default(),
         running: None,
         wanted: Vec::new(),
         results: Results::default(),
@@ -211,7 +211,7 @@ impl Worker {
         if self.inspector.is_running() {
             report.scan = Some(earlier.scan.unwrap_or_default());
         }
-        let mut next = self.schedule(jobs, slot, &object, &status);
+        let mut next = self.start_due_job(jobs, slot, &object, &status);
         self.remind(&status);
 
         self.complete(&mut report, &earlier, &status);
@@ -346,7 +346,7 @@ impl Worker {
     }
 
     /// Ends a job that is no longer wanted, and starts one that is due. Returns the time of the next round.
-    fn schedule(
+    fn start_due_job(
         &mut self,
         jobs: Vec<Job>,
         mut slot: Option<Slot>,
@@ -354,20 +354,20 @@ impl Worker {
         status: &Status,
     ) -> Instant {
         let now = Instant::now();
-        self.timetable.set(jobs, &status.placement.settings, now);
+        self.schedule.set(jobs, &status.placement.settings, now);
         if let Some(ended) = self
             .running
-            .take_if(|running| !self.timetable.wants(&running.attempt.job))
+            .take_if(|running| !self.schedule.wants(&running.attempt.job))
         {
             let results = std::mem::take(&mut *ended.attempt.results.lock());
             self.results.add(&ended.attempt.job, results);
         }
         let namespace = namespace_of(object).to_owned();
         for job in self
-            .timetable
+            .schedule
             .due(self.running.as_ref().map(|running| &running.attempt.job), now)
         {
-            let kind = SlotKind::of(&job);
+            let kind = SlotKind::for_job(&job);
             let Some(slot) = slot
                 .take_if(|slot| slot.kind == kind)
                 .or_else(|| self.context.slots.try_take(kind, &namespace))
@@ -396,7 +396,7 @@ impl Worker {
         }
         let Some(running) = &mut self.running else {
             return self
-                .timetable
+                .schedule
                 .next_due(now)
                 .into_iter()
                 .fold(now + IDLE_PERIOD, Instant::min);
@@ -433,7 +433,7 @@ impl Worker {
                 "a volume's job failed"
             );
         }
-        self.timetable.finish(
+        self.schedule.finish(
             &attempt.job,
             failure,
             results.pause.unwrap_or_default(),
@@ -454,12 +454,12 @@ impl Worker {
             return;
         }
         let copied = self
-            .timetable
+            .schedule
             .succeeded()
             .find(|job| matches!(job, Job::Precopy(..)));
         report.copied = copied.map(|job| job.task().1);
         report.progress = self.running.as_ref().and_then(|running| running.progress.clone());
-        report.failures = self.timetable.failures().collect();
+        report.failures = self.schedule.failures().collect();
         self.results.complete(report, earlier);
     }
 

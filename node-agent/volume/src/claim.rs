@@ -15,7 +15,7 @@ use crate::{
     error::Error,
     fs::unblock,
     fsgroup::FsGroup,
-    holds::{self, Hold},
+    holds::{self, VolumeUse},
     hostpath,
     ids::IdRanges,
     nfs,
@@ -101,7 +101,7 @@ async fn mount(
     // As in Kubernetes, hostPath and read-only volumes keep their owners.
     if spec.local.is_some()
         && !read_only
-        && let Some(group) = FsGroup::of(request.pod)
+        && let Some(group) = FsGroup::from_pod(request.pod)
     {
         apply_group(request, &name, &path, group).await?;
     }
@@ -188,7 +188,7 @@ async fn hold_provisioned(
     let name = volume.name_any();
     let run_dir = request.dirs.run.clone();
     let _lock = request.context.lock_holds(&name).await;
-    let own = Hold::new(&run_dir, &name);
+    let own = VolumeUse::new(&run_dir, &name);
     let was_held = own
         .path()
         .try_exists()
@@ -209,7 +209,7 @@ async fn hold_provisioned(
 /// Records that the pod uses the volume, unless it is exclusive and another pod does.
 async fn hold(request: &Request<'_>, volume: &str, is_exclusive: bool) -> Result<(), Error> {
     let store = request.context.store();
-    let own = Hold::new(&request.dirs.run, volume);
+    let own = VolumeUse::new(&request.dirs.run, volume);
     let volume = volume.to_owned();
     unblock(move || {
         let _lock = store.lock()?;
@@ -267,6 +267,6 @@ async fn apply_group(request: &Request<'_>, volume: &str, path: &Path, group: Fs
         );
         node.events.warn_pod(request.pod, "AlreadyMountedVolume", message);
     }
-    let own = Hold::new(&request.dirs.run, volume);
+    let own = VolumeUse::new(&request.dirs.run, volume);
     skiff_tasks::offload::in_place(|| own.set_group(gid)).map_err(Error::io("write to", own.path()))
 }

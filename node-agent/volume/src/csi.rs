@@ -97,7 +97,7 @@ impl Hooks for PodVolume {
     }
 
     async fn apply_fs_group(&self, path: PathBuf) {
-        if let Some(group) = FsGroup::of(&self.pod) {
+        if let Some(group) = FsGroup::from_pod(&self.pod) {
             group
                 .apply_or_report(&self.context.node, &self.pod, &self.name, path)
                 .await;

@@ -7,9 +7,9 @@ use crate::local::{Role, StoreError, Volume};
 /// Returns the lineage of a copy whose label has only a seal. `epoch` is that of the volume's placement.
 pub(crate) fn lineage_of_copy(seal: Seal, epoch: u64) -> Lineage {
     if seal.epoch > epoch {
-        Lineage::of_old_copy_from_later_owner(seal.time)
+        Lineage::for_old_copy_from_later_owner(seal.time)
     } else {
-        Lineage::of_old_copy(seal.time)
+        Lineage::for_old_copy(seal.time)
     }
 }
 
@@ -21,8 +21,8 @@ pub(crate) fn content_of_directory(volume: &Volume, role: Role) -> Result<Conten
     };
     let time = seal.unwrap_or_default().time;
     let lineage = match role {
-        Role::Owner => Lineage::of_old_volume(),
-        Role::Other => Lineage::of_old_directory(time),
+        Role::Owner => Lineage::for_old_volume(),
+        Role::Other => Lineage::for_old_directory(time),
     };
     Ok(Content { lineage, time })
 }

@@ -20,8 +20,8 @@ use crate::{
 pub(super) async fn set_up(request: &Request<'_>) -> Result<ReadyVolume, Error> {
     let source = request.volume.empty_dir.clone().unwrap_or_default();
     let path = request.scratch_dir();
-    let medium = Medium::of(request, source.medium.as_deref().unwrap_or_default())?;
-    let group = FsGroup::of(request.pod).map(|group| group.gid);
+    let medium = Medium::parse(request, source.medium.as_deref().unwrap_or_default())?;
+    let group = FsGroup::from_pod(request.pod).map(|group| group.gid);
     let dir = path.clone();
     request
         .on_pod_dir(move || empty_dir(&dir, &source, group, medium))
@@ -40,7 +40,7 @@ enum Medium {
 }
 
 impl Medium {
-    fn of(request: &Request<'_>, name: &str) -> Result<Self, Error> {
+    fn parse(request: &Request<'_>, name: &str) -> Result<Self, Error> {
         let config = &request.context.config;
         match name {
             "" => Ok(Self::Disk),

@@ -74,7 +74,7 @@ impl Assembler<'_> {
         let bytes = self.space.reserve(pod::uid(self.pod), volume, |room| {
             let mut bytes = 0;
             self.visit(parts, |path, content, _| {
-                bytes += space::of_file(path, content.len());
+                bytes += space::file_bytes(path, content.len());
                 if bytes > room {
                     Err(Error::TooManyBytes)
                 } else {

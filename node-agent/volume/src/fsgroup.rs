@@ -24,7 +24,7 @@ pub(super) struct FsGroup {
 }
 
 impl FsGroup {
-    pub fn of(pod: &Pod) -> Option<Self> {
+    pub fn from_pod(pod: &Pod) -> Option<Self> {
         let context = pod.spec.as_ref()?.security_context.as_ref()?;
         Some(Self {
             gid: u32::try_from(context.fs_group?).ok()?,

@@ -12,9 +12,9 @@ const HOLDS: &str = "holds";
 
 /// One pod's use of one volume.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Hold(PathBuf);
+pub(super) struct VolumeUse(PathBuf);
 
-impl Hold {
+impl VolumeUse {
     /// Names the hold of the pod with this run directory, without taking it.
     pub fn new(pod_dir: &Path, volume: &str) -> Self {
         Self(pod_dir.join(HOLDS).join(volume))
@@ -64,7 +64,7 @@ impl Hold {
         fs::create_dir_all(self.0.join(gid.to_string()))
     }
 
-    /// Returns the group of [`Hold::set_group`].
+    /// Returns the group of [`VolumeUse::set_group`].
     pub fn group(&self) -> io::Result<Option<u32>> {
         let gid = |path: &PathBuf| path.file_name()?.to_str()?.parse().ok();
         Ok(list(&self.0)?.first().and_then(gid))
@@ -75,7 +75,7 @@ impl Hold {
 /// nothing.
 pub(super) fn release(pod_dir: &Path, volume: &str) -> io::Result<()> {
     match Path::new(volume).file_name() {
-        Some(name) if name == volume => skiff_sys::tree::remove(Hold::new(pod_dir, volume).0),
+        Some(name) if name == volume => skiff_sys::tree::remove(VolumeUse::new(pod_dir, volume).0),
         _ => Ok(()),
     }
 }
@@ -92,11 +92,11 @@ mod tests {
     #[test]
     fn a_group_that_cannot_be_read_does_not_count_as_absent() {
         let pod = tempfile::tempdir().unwrap();
-        let hold = Hold::new(pod.path(), "pv");
+        let hold = VolumeUse::new(pod.path(), "pv");
         assert_eq!(hold.group().unwrap(), None);
         hold.set_group(7).unwrap();
         assert_eq!(hold.group().unwrap(), Some(7));
-        let broken = Hold::new(pod.path(), "loop");
+        let broken = VolumeUse::new(pod.path(), "loop");
         std::os::unix::fs::symlink(broken.path(), broken.path()).unwrap();
         broken.group().unwrap_err();
     }

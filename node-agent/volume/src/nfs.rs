@@ -78,7 +78,7 @@ pub(super) async fn mount(
             // Each pod runs one helper at a time, however many volumes it has. No PersistentVolume has this
             // key as its name.
             let key = format!("pod/{}", skiff_pod_spec::pod::uid(request.pod));
-            let _turn = request.context.lock_holds(&key).await;
+            let _permit = request.context.lock_holds(&key).await;
             // Without `-n`, the host's table of mounts would keep the entry for ever.
             let arguments = [
                 export.as_ref(),
@@ -234,7 +234,7 @@ mod tests {
 
     #[test]
     fn a_server_is_one_host_and_a_path_stays_text() {
-        let of = |server: &str| {
+        let exported = |server: &str| {
             let server = server.into();
             let path = "/a b,rw".into();
             export(&NFSVolumeSource {
@@ -250,10 +250,10 @@ mod tests {
             ("::1", "[::1]"),
             ("[::1]", "[::1]"),
         ] {
-            assert_eq!(of(server), Some(format!("{host}:/a b,rw")));
+            assert_eq!(exported(server), Some(format!("{host}:/a b,rw")));
         }
         for server in ["", "-oremount", "a,b", "a b", "a:/other", "/dev/sda", "[a]"] {
-            assert_eq!(of(server), None, "{server}");
+            assert_eq!(exported(server), None, "{server}");
         }
     }
 

@@ -105,20 +105,20 @@ async fn credential<'a>(
     let data = texts
         .into_iter()
         .map(|(path, text)| (path, text.into_bytes().into()));
-    let ownership = of_credential(defaults.with(None, user), context, pod);
+    let ownership = credential_ownership(defaults.with(None, user), context, pod);
     Ok((Content::AllKeys(Arc::new(data.collect())), ownership))
 }
 
 /// Narrows the access to a token or a key. Source: Kubernetes, "Projected Volumes", SecurityContext
 /// interactions.
-fn of_credential(ownership: Ownership, context: &Context, pod: &Pod) -> Ownership {
+fn credential_ownership(ownership: Ownership, context: &Context, pod: &Pod) -> Ownership {
     // A user that is out of range is reported when its container is created.
     let user = sole_user(pod).filter(|uid| {
         IdRanges::of(pod, context.config.rootless)
             .check_user(*uid)
             .is_ok()
     });
-    let is_private = user.is_some() || FsGroup::of(pod).is_some();
+    let is_private = user.is_some() || FsGroup::from_pod(pod).is_some();
     Ownership {
         mode: if is_private { 0o600 } else { ownership.mode },
         owner: ownership.owner.or(user),

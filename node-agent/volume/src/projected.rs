@@ -138,5 +138,5 @@ fn payload_volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
 }
 
 fn fs_group(pod: &Pod) -> Option<u32> {
-    FsGroup::of(pod).map(|group| group.gid)
+    FsGroup::from_pod(pod).map(|group| group.gid)
 }

@@ -12,7 +12,7 @@ pub(crate) const MAX_BYTES: usize = 64 << 20;
 const BLOCK_BYTES: usize = 4096;
 
 /// Returns the space for a file, with a block for each directory in its path.
-pub(crate) fn of_file(path: &str, len: usize) -> usize {
+pub(crate) fn file_bytes(path: &str, len: usize) -> usize {
     let directories = path.bytes().filter(|byte| *byte == b'/').count();
     (path.len() + len).next_multiple_of(BLOCK_BYTES) + directories * BLOCK_BYTES
 }
@@ -78,6 +78,6 @@ mod tests {
 
     #[test]
     fn an_empty_file_and_each_directory_take_a_block() {
-        assert_eq!([of_file("a", 0), of_file("a/b/c", 4096)], [4096, 4 * 4096]);
+        assert_eq!([file_bytes("a", 0), file_bytes("a/b/c", 4096)], [4096, 4 * 4096]);
     }
 }

@@ -176,7 +176,7 @@ pub struct Usage {
 impl Usage {
     /// Measures the contents of a directory. Hard links count once; unreadable files and mounts below it not
     /// at all. Blocks.
-    pub(crate) fn of_tree(dir: &Path) -> io::Result<Self> {
+    pub(crate) fn measure_tree(dir: &Path) -> io::Result<Self> {
         let root = Entry::root(dir)?;
         let mut usage = Self::default();
         let mut linked = HashSet::new();
@@ -194,7 +194,7 @@ impl Usage {
         let each = dirs
             .into_iter()
             // A directory that cannot be measured counts as empty, so that no pod is evicted for it.
-            .filter_map(|dir| Self::of_tree(dir.as_ref()).ok());
+            .filter_map(|dir| Self::measure_tree(dir.as_ref()).ok());
         each.fold(Self::default(), |sum, one| Self {
             bytes: sum.bytes + one.bytes,
             inodes: sum.inodes + one.inodes,

@@ -83,7 +83,7 @@ impl Entry {
 /// files that disappear. An error names its path, and the walk can go on after it.
 pub(super) fn walk(root: &Entry) -> io::Result<Walk<'_>> {
     Ok(Walk {
-        levels: vec![Level::of(root, root.children()?)],
+        levels: vec![Level::new(root, root.children()?)],
         current: root.fd.try_clone()?,
         root,
     })
@@ -106,7 +106,7 @@ struct Level {
 }
 
 impl Level {
-    fn of(dir: &Entry, pending: Vec<OsString>) -> Self {
+    fn new(dir: &Entry, pending: Vec<OsString>) -> Self {
         Self {
             path: dir.path.clone(),
             identity: (dir.stat.st_dev, dir.stat.st_ino),
@@ -138,7 +138,7 @@ impl Walk<'_> {
         let children = entry.children()?;
         if !children.is_empty() {
             self.current = entry.fd.try_clone()?;
-            self.levels.push(Level::of(&entry, children));
+            self.levels.push(Level::new(&entry, children));
         }
         Ok(Some(entry))
     }

@@ -8,7 +8,7 @@ use http::Method;
 use serde_json::{Value, json};
 use skiff_backup_repository::{Adoption, ForeignBackups, catalog::Listing};
 use skiff_formats::json;
-use skiff_protocol::volume::{ADOPTED_BACKUPS, INVENTORY, Ownership, RESTORES, Stray, UNRECORDED, encode};
+use skiff_protocol::volume::{ADOPTED_BACKUPS, INVENTORY, Orphan, Ownership, RESTORES, UNRECORDED, encode};
 use skiff_support::remedy;
 use skiff_volume_plan::gaps::Restores;
 
@@ -31,7 +31,7 @@ pub async fn run(api: &Connection, args: &AdoptBackupsArgs) -> Result<()> {
     let mut foreign = Vec::from_iter(backups.map(|foreign| (foreign.owner.clone(), describe(foreign))));
     foreign.extend(foreign_directories(api, name, &namespace).await?);
     let found = BTreeSet::from_iter(foreign.iter().map(|(owner, _)| owner.clone()));
-    let mut adoption = Adoption::of_namespace(&namespace);
+    let mut adoption = Adoption::from_namespace(&namespace);
     let mut wanted = BTreeSet::from_iter(args.from.iter().cloned());
     if wanted.is_empty() {
         backups::ensure_complete(&listing)?;
@@ -94,20 +94,23 @@ async fn foreign_directories(
         }
         None => Restores::default(),
     };
-    let ownership = Ownership::of_namespace(namespace);
+    let ownership = Ownership::from_namespace(namespace);
     let mut claims = BTreeMap::<_, BTreeSet<_>>::new();
     for node in json::list(&nodes, "items") {
         let inventory = node["metadata"]["annotations"][INVENTORY].as_str();
-        for stray in inventory.unwrap_or_default().split(' ').filter_map(Stray::parse) {
+        for orphan in inventory.unwrap_or_default().split(' ').filter_map(Orphan::parse) {
             // Only a directory from a period that a restore has undone can become a claim's volume.
-            let gaps = restores.gaps_of(&stray.claim);
-            let revision = stray.namesake.succession.map(|succession| succession.revision);
-            if let Some((namespace, claim)) = stray.claim.split_once('/')
+            let gaps = restores.gaps_of(&orphan.claim);
+            let revision = orphan
+                .predecessor
+                .succession
+                .map(|succession| succession.revision);
+            if let Some((namespace, claim)) = orphan.claim.split_once('/')
                 && namespace == name
                 && revision.is_some_and(|revision| gaps.iter().any(|gap| gap.contains(revision)))
-                && !ownership.owns(&stray, &gaps)
+                && !ownership.owns(&orphan, &gaps)
             {
-                let owner = stray.namespace_uid.as_deref().unwrap_or(UNRECORDED);
+                let owner = orphan.namespace_uid.as_deref().unwrap_or(UNRECORDED);
                 claims
                     .entry(owner.to_owned())
                     .or_default()

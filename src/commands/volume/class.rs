@@ -21,7 +21,7 @@ use crate::output::printable;
 const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
 
 /// Returns the class name for a clone or snapshot of `source`, as the value of `storageClassName`.
-pub async fn of_copy(api: &Connection, source: &Claim) -> Result<Value> {
+pub async fn for_copy(api: &Connection, source: &Claim) -> Result<Value> {
     let name = persistent_volume::class(&source.object);
     if name.is_empty() {
         return Ok(source.object["spec"]["storageClassName"].clone());
@@ -38,7 +38,7 @@ pub async fn of_copy(api: &Connection, source: &Claim) -> Result<Value> {
 
 /// Returns the class name for a restored claim, or `None` for the default class. `recorded` is the class name
 /// in the backup, which counts if the original claim is gone.
-pub async fn of_restore(
+pub async fn for_restore(
     api: &Connection,
     original: Option<&Claim>,
     recorded: &str,

@@ -43,7 +43,7 @@ pub async fn run(api: &Connection, args: &CopyArgs, kind: Kind) -> Result<()> {
         namespace == source.namespace(),
         "a copy of {source} must be in the same namespace"
     );
-    if let Some(activity) = Activity::of(&source.status) {
+    if let Some(activity) = Activity::from_status(&source.status) {
         bail!("{source} is {activity}; wait until that has ended");
     }
     source.check_data()?;
@@ -62,7 +62,7 @@ pub async fn run(api: &Connection, args: &CopyArgs, kind: Kind) -> Result<()> {
     }
     inheritance::apply(&mut annotations, &inherited);
     let mut spec = fill::spec_like(&source);
-    spec["storageClassName"] = class::of_copy(api, &source).await?;
+    spec["storageClassName"] = class::for_copy(api, &source).await?;
     spec["dataSource"] = json!({"kind": "PersistentVolumeClaim", "name": source.name()});
     let mut claim = fill::create(api, namespace, name, annotations, spec).await?;
     let kind = if is_snapshot { "snapshot" } else { "clone" };

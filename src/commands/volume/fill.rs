@@ -125,7 +125,7 @@ pub async fn wait(api: &Connection, claim: &mut Claim) -> Result<Option<String>>
             }
             None => {}
         }
-        if let Some(activity) = Activity::of(&claim.status) {
+        if let Some(activity) = Activity::from_status(&claim.status) {
             steps.show(&activity.to_string(), (activity.bytes, activity.total_bytes));
         }
         waited += claim.advance(api).await?;

@@ -175,7 +175,7 @@ async fn follow(api: &Connection, claim: &mut Claim) -> Result<Option<Duration>>
     let started = Timestamp::now();
     while let Some(handover) = &claim.status.placement.handover
         && *followed.get_or_insert(handover.id) == handover.id
-        && let Some(activity) = Activity::of(&claim.status)
+        && let Some(activity) = Activity::from_status(&claim.status)
     {
         if handover.phase > Phase::Copy {
             stopped.get_or_insert_with(Instant::now);

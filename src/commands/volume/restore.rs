@@ -68,7 +68,7 @@ pub async fn restore(api: &Connection, args: &RestoreVolumeArgs) -> Result<()> {
     spec["resources"]["requests"]["storage"] = json!(backup.capacity);
     spec["storageClassName"] = match &args.storage_class {
         Some(class) => json!(class),
-        None => json!(class::of_restore(api, original.as_ref(), &backup.shape.storage_class).await?),
+        None => json!(class::for_restore(api, original.as_ref(), &backup.shape.storage_class).await?),
     };
     let mut annotations =
         json!({RESTORE_FROM: format!("{source}@{}", backup.id), BACKUP_REPOSITORY: backup.repository});
@@ -135,7 +135,7 @@ fn choose<'a>(listing: &'a Listing, id: Option<&str>, original: Option<&Claim>) 
 
     let latest = inventory.latest_backup(Scope::Name, Timestamp::now())?;
     if original.is_some()
-        && let Some(volume) = latest.namesake()
+        && let Some(volume) = latest.predecessor()
     {
         eprintln!(
             "skiff: warning: the backup {} is not of the claim's present volume, but of {}, which had its name",

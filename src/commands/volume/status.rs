@@ -44,7 +44,7 @@ pub struct VolumeDescription {
 }
 
 impl VolumeDescription {
-    fn of_claim(claim: &Claim, sight: Sight<'_>) -> Self {
+    fn from_claim(claim: &Claim, sight: Sight<'_>) -> Self {
         let inventory = Inventory::of(&claim.status, sight);
         Self {
             claim: claim.to_string(),
@@ -58,14 +58,14 @@ impl VolumeDescription {
     /// Describes a claim, and lists its backups if the owner cannot report them.
     async fn with_backups(api: &Connection, claim: Claim) -> Self {
         if !claim.status.down.contains(&claim.status.owner) {
-            return Self::of_claim(&claim, Sight::Records);
+            return Self::from_claim(&claim, Sight::Records);
         }
         let backups = sources::list_backups(api, &claim, sources::SHORT_LISTING).await;
-        Self::of_claim(&claim, Sight::Listing(&backups))
+        Self::from_claim(&claim, Sight::Listing(&backups))
     }
 
     /// Describes a PersistentVolume, if it is of the built-in provisioner. `nodes` is the list of all Nodes.
-    fn of_volume(volume: &Value, nodes: &Value) -> Option<Self> {
+    fn from_volume(volume: &Value, nodes: &Value) -> Option<Self> {
         let metadata = &volume["metadata"];
         if !is_local(volume) {
             return None;
@@ -277,7 +277,7 @@ async fn volumes(client: &kube::Client) -> Result<Vec<VolumeDescription>> {
         volume["metadata"]["deletionTimestamp"].is_null() || volume["status"]["phase"] == "Bound"
     });
     Ok(live
-        .filter_map(|volume| VolumeDescription::of_volume(volume, &nodes))
+        .filter_map(|volume| VolumeDescription::from_volume(volume, &nodes))
         .collect())
 }
 
@@ -301,7 +301,7 @@ mod tests {
         let status = json!({"owner": "a\x1b[2J\n\u{9b}\u{202e}b"}).to_string();
         let claim = Claim::new(json!({"metadata": {"annotations": {STATUS: status}}}));
         assert_eq!(
-            VolumeDescription::of_claim(&claim, Sight::Records).row()[2],
+            VolumeDescription::from_claim(&claim, Sight::Records).row()[2],
             "a [2J   b"
         );
     }

@@ -13,8 +13,8 @@ use sha2::{Digest as _, Sha256};
 use skiff_protocol::names::local_volume::{NODE_LABEL, PROVISIONER, VOLUME_DIR};
 use skiff_protocol::volume::{
     Answer, BACKUP_KEEP, BackupOrder, INVENTORY, Id, InvalidSetting, MAX_PAUSE, MEMBER_PREFIX, OWNERSHIP,
-    Origin, Ownership, PLACEMENT, Placement, QUIESCE, REPORT_PREFIX, REQUEST, RETENTION_PAUSED, Request,
-    SUCCESSION, SURVEY, Settings, Status, Stray, Succession, decode, encode,
+    Origin, Orphan, Ownership, PLACEMENT, Placement, QUIESCE, REPORT_PREFIX, REQUEST, RETENTION_PAUSED,
+    Request, SUCCESSION, SURVEY, Settings, Status, Succession, decode, encode,
 };
 use skiff_resources::local_volume::DRAIN;
 use skiff_volume_plan::controller;
@@ -40,7 +40,7 @@ pub struct Notes {
     pub group: Option<Id>,
     /// When the owner last changed.
     pub switched: Option<Timestamp>,
-    pub setback: Option<Setback>,
+    pub setback: Option<FailedHandover>,
     /// The fill of the latest recovery.
     pub recovery: Option<Id>,
     /// When the backup schedule was set.
@@ -72,7 +72,7 @@ impl Notes {
 
 /// The latest of a series of handovers that failed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Setback {
+pub struct FailedHandover {
     pub count: u32,
     pub time: Timestamp,
     pub node: String,
@@ -195,7 +195,7 @@ pub fn stamp_succession(volume: &mut PersistentVolume, caches: &Caches) {
     let succession = || {
         let claim = matching::claim_ref(volume).filter(|claim| claim.uid.is_some())?;
         Some(Succession {
-            cluster: Id::of_digest(Sha256::digest(caches.namespaces.get("", "kube-system")?.uid()).into()),
+            cluster: Id::from_digest(Sha256::digest(caches.namespaces.get("", "kube-system")?.uid()).into()),
             revision: claim.resource_version.as_ref()?.parse().ok()?,
         })
     };
@@ -212,7 +212,7 @@ pub fn stamp_ownership(volume: &mut PersistentVolume, caches: &Caches) {
     if let Some(claim) = matching::referenced_claim(caches, volume)
         && let Some(namespace) = caches.namespaces.get("", claim.namespace())
     {
-        let ownership = Ownership::of_namespace(&serde_json::json!({"metadata": namespace.metadata}));
+        let ownership = Ownership::from_namespace(&serde_json::json!({"metadata": namespace.metadata}));
         volume
             .annotations_mut()
             .insert(OWNERSHIP.into(), encode(&ownership));
@@ -220,9 +220,9 @@ pub fn stamp_ownership(volume: &mut PersistentVolume, caches: &Caches) {
 }
 
 /// Whether a directory disputes a volume of its claim's name, which has the records `status`.
-pub fn is_disputed_by(volume: &PersistentVolume, status: &Status, stray: &Stray) -> bool {
-    let ownership = Ownership::of_volume(volume.annotations());
-    stray.disputes(status.succession, &status.gaps, ownership.as_ref())
+pub fn is_disputed_by(volume: &PersistentVolume, status: &Status, orphan: &Orphan) -> bool {
+    let ownership = Ownership::from_annotations(volume.annotations());
+    orphan.disputes(status.succession, &status.gaps, ownership.as_ref())
 }
 
 /// Returns the names of the volumes in a node's inventory.

@@ -17,7 +17,7 @@ pub enum CopyKind {
     Incoming,
     /// A standby copy.
     Standby,
-    /// A copy that was set aside, or any directory of a [`Namesake`]. Only a user deletes it.
+    /// A copy that was set aside, or any directory of a [`Predecessor`]. Only a user deletes it.
     Aside,
     /// A backup.
     Backup,
@@ -56,9 +56,9 @@ pub struct Provenance {
     /// The repository of a backup. If it is `None`, the repository is that of the volume's settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub repository: Option<String>,
-    /// The volume that the copy belongs to, if that is another one which has borne the claim's name.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub namesake: Option<Namesake>,
+    /// The volume that the copy belongs to, if that is another one which has had the claim's name.
+    #[serde(rename = "namesake", skip_serializing_if = "Option::is_none")]
+    pub predecessor: Option<Predecessor>,
     /// Whether the repository records that a user has given this backup up.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_rejected: bool,
@@ -67,16 +67,16 @@ pub struct Provenance {
     pub is_superseded: bool,
 }
 
-/// Another volume that has borne the name of a claim.
+/// Another volume that has had the name of a claim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Namesake {
+pub struct Predecessor {
     /// The name of its PersistentVolume.
     pub volume: String,
     /// Its place among the volumes of the claim's name. Releases up to 0.4.0 recorded none.
     pub succession: Option<Succession>,
 }
 
-/// Orders the volumes that have borne one claim's name, without a clock. It is written as `CLUSTER:REVISION`.
+/// Orders the volumes that have had one claim's name, without a clock. It is written as `CLUSTER:REVISION`.
 ///
 /// The revisions of a store only rise, also across a restore. Those of two clusters do not compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,7 +112,7 @@ pub struct InvalidSuccession;
 impl Succession {
     /// Reads the annotations of a PersistentVolume. An invalid value counts as none until the controller
     /// replaces it.
-    pub fn of_volume(annotations: &BTreeMap<String, String>) -> Option<Self> {
+    pub fn from_annotations(annotations: &BTreeMap<String, String>) -> Option<Self> {
         annotations.get(SUCCESSION)?.parse().ok()
     }
 
@@ -172,16 +172,16 @@ pub enum SourceKind {
 /// A directory whose volume the cluster does not assign to its node, as a word of
 /// [`crate::volume::INVENTORY`] describes it: `VOLUME/NAMESPACE/CLAIM/SUCCESSION[/NAMESPACE_UID]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stray {
+pub struct Orphan {
     /// The volume's last claim, as `NAMESPACE/NAME`.
     pub claim: String,
     /// The UID of that claim's namespace. Releases up to 0.5.0 recorded none.
     pub namespace_uid: Option<String>,
     /// The volume.
-    pub namesake: Namesake,
+    pub predecessor: Predecessor,
 }
 
-impl Stray {
+impl Orphan {
     /// Parses a word of an inventory. Returns `None` for the other words, which are the names of volumes.
     pub fn parse(word: &str) -> Option<Self> {
         let mut fields = word.split('/');
@@ -191,7 +191,7 @@ impl Stray {
         Some(Self {
             claim,
             namespace_uid: fields.next().map(String::from),
-            namesake: Namesake {
+            predecessor: Predecessor {
                 volume: volume.into(),
                 // The text is empty for a directory that records no succession.
                 succession: succession.parse().ok(),
@@ -200,10 +200,10 @@ impl Stray {
     }
 }
 
-impl fmt::Display for Stray {
+impl fmt::Display for Orphan {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let succession = self.namesake.succession.map(String::from).unwrap_or_default();
-        write!(out, "{}/{}/{succession}", self.namesake.volume, self.claim)?;
+        let succession = self.predecessor.succession.map(String::from).unwrap_or_default();
+        write!(out, "{}/{}/{succession}", self.predecessor.volume, self.claim)?;
         match &self.namespace_uid {
             Some(uid) => write!(out, "/{uid}"),
             None => Ok(()),
@@ -235,9 +235,9 @@ mod tests {
             "pvc-1/ns/data/",
             "pvc-1/ns/data//uid",
         ] {
-            let stray = Stray::parse(word).unwrap();
-            assert_eq!((&*stray.claim, &*stray.to_string()), ("ns/data", word));
+            let orphan = Orphan::parse(word).unwrap();
+            assert_eq!((&*orphan.claim, &*orphan.to_string()), ("ns/data", word));
         }
-        assert_eq!(Stray::parse("pvc-1"), None);
+        assert_eq!(Orphan::parse("pvc-1"), None);
     }
 }

@@ -12,7 +12,7 @@ pub struct Id(pub u64);
 
 impl Id {
     /// Returns the ID that stands for a SHA-256 digest, which is its start.
-    pub fn of_digest(digest: [u8; 32]) -> Self {
+    pub fn from_digest(digest: [u8; 32]) -> Self {
         Self(u64::from_be_bytes(std::array::from_fn(|index| digest[index])))
     }
 }

@@ -16,12 +16,12 @@
 //!   another volume or from a backup.
 //! - A [`Seal`] marks a copy as complete, with the epoch and time of its data.
 //! - A [`Lineage`] is the history of a copy's content. A copy *continues* another if it has all of that
-//!   copy's writes. The *tenure* in a lineage names the directory that pods last wrote to.
-//! - A complete copy is a *rival* if it has writes that the volume lacks and no user has *abandoned* them. A
-//!   volume with rivals is *disputed*, and its pods wait.
-//! - A [`Namesake`] is another volume that has borne the claim's name. Its [`Succession`] tells whether it
-//!   came later.
-//! - A [`Gap`] is a stretch of the cluster's history that a restore has undone. A namesake from a gap counts
+//!   copy's writes. The *incarnation* in a lineage names the directory that pods last wrote to.
+//! - A complete copy *conflicts* with the volume if it has writes that the volume lacks and no user has
+//!   *abandoned* them. A volume with conflicts is *disputed*, and its pods wait.
+//! - A [`Predecessor`] is another volume that has had the claim's name. After a restore of the cluster, its
+//!   [`Succession`] can be *later* than that of the claim's present volume.
+//! - A [`Gap`] is a stretch of the cluster's history that a restore has undone. A predecessor from a gap counts
 //!   as a later one.
 //! - A *retired* copy is one that its node must dispose of. A copy that is *set aside* is renamed, and only a
 //!   user deletes it.
@@ -98,7 +98,7 @@ pub const SNAPSHOT: &str = "skiff.dev/snapshot";
 /// Annotation of a new claim: `CLAIM` or `CLAIM@BACKUP`, the backup of its namespace that it starts from.
 pub const RESTORE_FROM: &str = "skiff.dev/restore-from";
 /// Annotation of a Node, with words that are separated by spaces. It names the volumes about which the node
-/// has something to report although no placement makes it a member, and describes each [`Stray`].
+/// has something to report although no placement makes it a member, and describes each [`Orphan`].
 pub const INVENTORY: &str = "skiff.dev/volume-inventory";
 /// The value that a restore gives to [`INVENTORY`], until the agent has scanned its disk again.
 pub const INVENTORY_PENDING: &str = "pending";

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::volume::{ADOPTED_BACKUPS, Gap, OWNERSHIP, Stray, Succession, decode};
+use crate::volume::{ADOPTED_BACKUPS, Gap, OWNERSHIP, Orphan, Succession, decode};
 
 /// Stands for the UID in the backups and directories of releases up to 0.5.0, which record none.
 pub const UNRECORDED: &str = "unrecorded";
@@ -26,7 +26,7 @@ pub struct Adoption {
 
 impl Adoption {
     /// Reads a Namespace. An invalid record, or that of another namespace, adopts nothing.
-    pub fn of_namespace(namespace: &Value) -> Self {
+    pub fn from_namespace(namespace: &Value) -> Self {
         let metadata = &namespace["metadata"];
         let uid = metadata["uid"].as_str().unwrap_or_default();
         let text = metadata["annotations"][ADOPTED_BACKUPS].as_str();
@@ -52,17 +52,17 @@ pub struct Ownership {
 
 impl Ownership {
     /// Describes a Namespace.
-    pub fn of_namespace(namespace: &Value) -> Self {
+    pub fn from_namespace(namespace: &Value) -> Self {
         let created = namespace["metadata"]["creationTimestamp"].as_str();
         Self {
-            adoption: Adoption::of_namespace(namespace),
+            adoption: Adoption::from_namespace(namespace),
             created: created.and_then(|text| text.parse().ok()),
         }
     }
 
     /// Reads the annotations of a PersistentVolume. An invalid value counts as none until the controller
     /// replaces it, and a volume without the record gets no directory that has a UID.
-    pub fn of_volume(annotations: &BTreeMap<String, String>) -> Option<Self> {
+    pub fn from_annotations(annotations: &BTreeMap<String, String>) -> Option<Self> {
         decode(annotations, OWNERSHIP).ok()?
     }
 
@@ -73,8 +73,8 @@ impl Ownership {
 
     /// Whether a directory with the namespace's name belongs to it. One without a UID does, unless it is from
     /// one of `gaps` and the namespace was created after that restore.
-    pub fn owns(&self, stray: &Stray, gaps: &[Gap]) -> bool {
-        if let Some(uid) = &stray.namespace_uid {
+    pub fn owns(&self, orphan: &Orphan, gaps: &[Gap]) -> bool {
+        if let Some(uid) = &orphan.namespace_uid {
             return self.includes(uid);
         }
         // A restored store continues at the revision that equals the time in microseconds.
@@ -83,14 +83,14 @@ impl Ownership {
                 .is_none_or(|created| i128::from(created.as_microsecond()) >= i128::from(gap.until))
         };
         let is_from = |gap: &Gap| {
-            let succession = stray.namesake.succession;
+            let succession = orphan.predecessor.succession;
             succession.is_some_and(|succession| gap.contains(succession.revision))
         };
         self.includes(UNRECORDED) || !gaps.iter().any(|gap| is_from(gap) && is_newer_than(gap))
     }
 }
 
-impl Stray {
+impl Orphan {
     /// Whether the directory disputes a volume of its claim's name, and can replace it: it is of a
     /// [later](Succession::is_later) volume, and belongs to the same namespace. The arguments describe that
     /// volume.
@@ -105,7 +105,7 @@ impl Stray {
             // Servers up to 0.5.0 know namespaces only by name.
             None => self.namespace_uid.is_none(),
         };
-        is_owned && Succession::is_later(self.namesake.succession, succession, gaps)
+        is_owned && Succession::is_later(self.predecessor.succession, succession, gaps)
     }
 }
 
@@ -124,16 +124,16 @@ mod tests {
     fn disputes(uid: &str, created: &str, adoption: &Value) -> bool {
         let annotations = json!({ADOPTED_BACKUPS: adoption.to_string()});
         let metadata = json!({"uid": "own", "creationTimestamp": created, "annotations": annotations});
-        let record = encode(&Ownership::of_namespace(&json!({"metadata": metadata})));
-        let ownership = Ownership::of_volume(&[(OWNERSHIP.into(), record)].into());
+        let record = encode(&Ownership::from_namespace(&json!({"metadata": metadata})));
+        let ownership = Ownership::from_annotations(&[(OWNERSHIP.into(), record)].into());
         let until = RESTORED
             .parse::<Timestamp>()
             .unwrap()
             .as_microsecond()
             .unsigned_abs();
         let own = format!("a:{}", until + 9).parse().ok();
-        let stray = Stray::parse(&format!("pvc-1/ns/data/a:15{uid}")).unwrap();
-        stray.disputes(own, &[Gap { after: 10, until }], ownership.as_ref())
+        let orphan = Orphan::parse(&format!("pvc-1/ns/data/a:15{uid}")).unwrap();
+        orphan.disputes(own, &[Gap { after: 10, until }], ownership.as_ref())
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub struct Placement {
     /// Other nodes that have a copy, such as one that was set aside.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub holders: Vec<String>,
-    /// The tenures and backups whose later writes a user has given up, oldest first.
+    /// The incarnations and backups whose later writes a user has given up, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub abandoned: Vec<Id>,
     /// The IDs that are added to [`Self::abandoned`] when the failover or recovery in progress succeeds.

@@ -26,7 +26,7 @@ pub struct Report {
     /// Whether the node cannot read its disk. [`Self::copies`] is then as it was before.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_unreadable: bool,
-    /// Whether the owner has found that its volume has rivals. The owner decides, because only it knows
+    /// Whether the owner has found that its volume has conflicts. The owner decides, because only it knows
     /// the volume's latest generation.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_disputed: bool,

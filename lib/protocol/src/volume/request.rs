@@ -40,7 +40,7 @@ pub enum Action {
     Choose {
         /// The content.
         choice: Choice,
-        /// The tenures and backups that the user was shown and gives up, besides the owner's volume.
+        /// The incarnations and backups that the user was shown and gives up, besides the owner's volume.
         abandons: Vec<Id>,
     },
     /// Orders a verification of the latest backup, with the request's ID.

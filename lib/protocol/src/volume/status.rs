@@ -40,7 +40,7 @@ pub struct Status {
     /// Whether the volume lacks the annotation [`CREATED`], so that its first pod creates it empty.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_unused: bool,
-    /// The volume's place among those that have borne its claim's name.
+    /// The volume's place among those that have had its claim's name.
     pub succession: Option<Succession>,
     /// The volume's annotation [`GAPS`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -84,7 +84,7 @@ impl Status {
             reports: annotations.keys().filter_map(report).collect(),
             is_surveying: annotations.contains_key(SURVEY),
             is_unused: !annotations.contains_key(CREATED),
-            succession: Succession::of_volume(annotations),
+            succession: Succession::from_annotations(annotations),
             gaps: decode(annotations, GAPS)?.unwrap_or_default(),
             ..Self::default()
         })
@@ -173,7 +173,7 @@ impl Status {
     /// timeline may lag.
     pub fn lineage(&self) -> Option<Lineage> {
         let Some(copies) = self.copies(&self.owner) else {
-            return Some(Lineage::of_old_volume());
+            return Some(Lineage::for_old_volume());
         };
         let volume = copies.iter().find(|copy| copy.kind == CopyKind::Volume)?;
         Some(volume.content.as_ref()?.lineage.clone())

@@ -42,7 +42,7 @@ impl Backups {
 pub enum Scope {
     /// The backups of the claim's present volume, and those that it was restored from.
     Volume,
-    /// The backups of all volumes that have borne the claim's name.
+    /// The backups of all volumes that have had the claim's name.
     Name,
 }
 
@@ -79,12 +79,12 @@ impl Inventory<'_> {
                 lineage: backup
                     .lineage
                     .clone()
-                    .unwrap_or_else(|| Lineage::of_old_copy(backup.time)),
+                    .unwrap_or_else(|| Lineage::for_old_copy(backup.time)),
                 time: backup.time,
             }),
             provenance: Provenance::default(),
         });
-        let last = last.and_then(|copy| Candidate::of("", &copy, status));
+        let last = last.and_then(|copy| Candidate::new("", &copy, status));
         remembered.extend(last.clone());
         remembered.retain(|backup| !self.repository_of(backup).is_empty());
 
@@ -109,7 +109,7 @@ impl Inventory<'_> {
             None => self.unknown.extend(listing.unknown.iter().cloned()),
         }
         let listed = listing.found.iter();
-        let mut backups = Vec::from_iter(listed.filter_map(|copy| Candidate::of("", copy, status)));
+        let mut backups = Vec::from_iter(listed.filter_map(|copy| Candidate::new("", copy, status)));
         for backup in remembered {
             let mut unlisted = listing.unknown.iter();
             // The owner may have taken its last backup since it asked the repositories.
@@ -138,7 +138,7 @@ impl Inventory<'_> {
         let mut readable = BTreeMap::<(Option<String>, bool), Ancestry>::new();
         let mut latest = Vec::<Candidate>::new();
         for mut backup in backups {
-            let volume = backup.namesake().map(String::from);
+            let volume = backup.predecessor().map(String::from);
             // The list of abandoned backups is limited. All backups between the chosen one and those are
             // given up too.
             let leads_to_given_up = ancestries
@@ -154,7 +154,7 @@ impl Inventory<'_> {
             // reaches.
             let is_far_behind = backup.provenance.is_superseded
                 && latest.iter().any(|later| {
-                    later.namesake() == backup.namesake()
+                    later.predecessor() == backup.predecessor()
                         && later.is_given_up == backup.is_given_up
                         && later.lineage.is_far_ahead_of(&backup.lineage)
                 });
@@ -206,7 +206,7 @@ impl Inventory<'_> {
     /// Returns the backups of the claim's present volume that a user has given up, the latest first.
     pub fn rejected_backups(&self) -> impl Iterator<Item = &Candidate> {
         let all = self.backups().chain(&self.superseded);
-        all.filter(|backup| backup.is_given_up && backup.namesake().is_none())
+        all.filter(|backup| backup.is_given_up && backup.predecessor().is_none())
     }
 
     /// Returns the backup that is meant if a user names none. It is never one that was given up.
@@ -218,7 +218,7 @@ impl Inventory<'_> {
             return Err(NoLatest::Disputed);
         }
         let in_scope = self.backups().filter(|backup| {
-            scope == Scope::Name || backup.namesake().is_none() || backup.is_in_basis(self.status)
+            scope == Scope::Name || backup.predecessor().is_none() || backup.is_in_basis(self.status)
         });
         let eligible = in_scope.clone().filter(|backup| !backup.is_given_up);
         let Some(most_recent) = eligible.clone().max_by_key(|backup| backup.time) else {
@@ -229,7 +229,7 @@ impl Inventory<'_> {
             Some(proven) if !proven.lineage.is_unrecorded() => Ok(proven),
             _ if eligible
                 .clone()
-                .any(|other| other.namesake() != most_recent.namesake()) =>
+                .any(|other| other.predecessor() != most_recent.predecessor()) =>
             {
                 Err(NoLatest::SeveralVolumes)
             }

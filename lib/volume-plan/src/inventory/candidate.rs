@@ -35,7 +35,7 @@ pub fn backup_id(snapshot: &str) -> Id {
 
 impl Candidate {
     /// Returns the candidate for a copy that a node or repository has, if the copy is complete.
-    pub fn of(node: &str, copy: &HeldCopy, status: &Status) -> Option<Self> {
+    pub fn new(node: &str, copy: &HeldCopy, status: &Status) -> Option<Self> {
         let Content { lineage, time } = copy.content.clone()?;
         let node = if copy.kind == CopyKind::Backup { "" } else { node };
         let mut candidate = Self {
@@ -53,12 +53,13 @@ impl Candidate {
         } else {
             let is_abandoned = status.placement.abandoned.contains(&candidate.abandonment());
             candidate.is_given_up = is_abandoned || copy.provenance.is_rejected;
-            candidate.is_unrelated = candidate.namesake().is_some() && !candidate.is_of_later_volume(status);
+            candidate.is_unrelated =
+                candidate.predecessor().is_some() && !candidate.is_of_later_volume(status);
         }
         Some(candidate)
     }
 
-    /// Returns the description from which [`Self::of`] makes this candidate.
+    /// Returns the description from which [`Self::new`] makes this candidate.
     pub fn held(&self) -> HeldCopy {
         HeldCopy {
             kind: self.kind,
@@ -94,21 +95,21 @@ impl Candidate {
     }
 
     /// Returns the name of the other volume that the copy belongs to, if it is not the claim's present one.
-    pub fn namesake(&self) -> Option<&str> {
-        Some(&self.provenance.namesake.as_ref()?.volume)
+    pub fn predecessor(&self) -> Option<&str> {
+        Some(&self.provenance.predecessor.as_ref()?.volume)
     }
 
     /// Whether the copy belongs to a volume that the claim's name had until a restore of the cluster.
     pub fn is_of_later_volume(&self, status: &Status) -> bool {
-        let namesake = self.provenance.namesake.as_ref();
-        status.is_later_volume(namesake.and_then(|other| other.succession))
+        let predecessor = self.provenance.predecessor.as_ref();
+        status.is_later_volume(predecessor.and_then(|other| other.succession))
     }
 
     /// Whether the copy is of a later volume only because that was bound in one of the volume's gaps.
     pub(crate) fn is_from_gap(&self, status: &Status) -> bool {
         let succession = self
             .provenance
-            .namesake
+            .predecessor
             .as_ref()
             .and_then(|other| other.succession);
         self.is_of_later_volume(status) && !Succession::is_later(succession, status.succession, &[])
@@ -116,7 +117,7 @@ impl Candidate {
 
     /// Whether this candidate has every write of `other`.
     pub fn continues(&self, other: &Self) -> bool {
-        if self.namesake() != other.namesake() {
+        if self.predecessor() != other.predecessor() {
             return other.has_history() && self.lineage.covers(&other.lineage);
         }
         if are_compared_by_time(self, other) {
@@ -127,19 +128,19 @@ impl Candidate {
 
     /// Whether the claim's present volume has every write of this candidate, if it has the lineage `own`.
     pub(crate) fn is_covered_by(&self, own: &Lineage) -> bool {
-        (self.namesake().is_none() || self.has_history()) && own.covers(&self.lineage)
+        (self.predecessor().is_none() || self.has_history()) && own.covers(&self.lineage)
     }
 
     /// Whether the claim's present volume may be used although its lineage `own` does not cover this
     /// candidate.
     pub(crate) fn is_dispensable(&self, own: &Lineage) -> bool {
-        // A disk that was returned to an earlier state may have an abandoned tenure itself.
-        if self.is_unrelated || (self.is_given_up && self.abandonment() != own.tenure) {
+        // A disk that was returned to an earlier state may have an abandoned incarnation itself.
+        if self.is_unrelated || (self.is_given_up && self.abandonment() != own.incarnation) {
             return true;
         }
         // A standby copy without a lineage may be a copy of this very volume, sent to an agent of release
         // 0.3.0, which dropped the lineage.
-        self.namesake().is_none()
+        self.predecessor().is_none()
             && (self.lineage.is_unverified() || is_old_standby(self) || own.is_far_ahead_of(&self.lineage))
     }
 
@@ -147,7 +148,7 @@ impl Candidate {
     pub(crate) fn abandonment(&self) -> Id {
         match self.kind {
             CopyKind::Backup => self.id,
-            _ => self.lineage.tenure,
+            _ => self.lineage.incarnation,
         }
     }
 

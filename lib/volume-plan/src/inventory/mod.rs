@@ -15,11 +15,11 @@ use skiff_protocol::volume::{CopyKind, Id, Lineage, MAX_ABANDONED, SourceKind, S
 pub use self::{
     backups::{ALL_REPOSITORIES, Backups, NoLatest, Scope},
     candidate::{Candidate, backup_id},
-    verdict::{Remedy, State, Verdict},
+    verdict::{Assessment, Remedy, State},
 };
 use crate::{
     earlier_releases,
-    node::{Disk, Occasion},
+    node::{Disk, InspectionKey},
 };
 
 /// The first-hand knowledge of a caller.
@@ -86,7 +86,7 @@ impl<'a> Inventory<'a> {
         for (node, report) in &status.reports {
             let is_seen = *node == status.owner && matches!(self.sight, Sight::Owner(_));
             for copy in report.copies.iter().flatten().chain(&report.unrelated) {
-                match Candidate::of(node, copy, status) {
+                match Candidate::new(node, copy, status) {
                     Some(backup) if copy.kind == CopyKind::Backup => remembered.push(backup),
                     Some(directory) if !is_seen => self.copies.push(directory),
                     _ => {}
@@ -99,7 +99,7 @@ impl<'a> Inventory<'a> {
         if let Sight::Owner(disk) = self.sight {
             let directories = disk.copies.iter();
             self.copies
-                .extend(directories.filter_map(|copy| Candidate::of(&status.owner, copy, status)));
+                .extend(directories.filter_map(|copy| Candidate::new(&status.owner, copy, status)));
             self.own = self.volume().map(|volume| volume.lineage.clone());
             self.unknown.extend(disk.unknown.iter().cloned());
         }
@@ -223,7 +223,7 @@ impl<'a> Inventory<'a> {
     /// Whether the owner has yet to ask the repositories, which a pod must wait for.
     fn awaits_inspection(&self) -> bool {
         let status = self.status;
-        let is_needed = Occasion::of(status, self.own.is_some()).is_some();
+        let is_needed = InspectionKey::new(status, self.own.is_some()).is_some();
         is_needed
             && match self.sight {
                 Sight::Owner(disk) => disk.backups(status).is_none(),

@@ -5,7 +5,7 @@
 //! | unknown source | pods and backups | a recovery that names no copy |
 //! | --- | --- | --- |
 //! | the owner | do not start | is refused while the owner is ready, and otherwise uses the newest copy elsewhere |
-//! | another node | go on, unless its last report has a rival | leaves its copies out, unless the volume has its data |
+//! | another node | go on, unless its last report has a conflict | leaves its copies out, unless the volume has its data |
 //! | the volume's repository | go on after one attempt to read it | is refused |
 //! | another repository | go on after one attempt to read it | leaves its backups out |
 
@@ -54,33 +54,33 @@ pub enum Remedy<'a> {
     Recreate,
 }
 
-/// The answer about a claim.
+/// The verdict on a claim, with its remedy and its grounds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verdict<'a> {
+pub struct Assessment<'a> {
     /// The state of the data.
     pub state: State,
     /// The action that makes the claim usable.
     pub remedy: Remedy<'a>,
     /// The copies with writes that the volume lacks, and that nobody has given up.
-    pub rivals: Vec<&'a Candidate>,
+    pub conflicts: Vec<&'a Candidate>,
 }
 
-impl Verdict<'_> {
+impl Assessment<'_> {
     /// Whether the volume's pods must stop, because each further write may be lost in the choice among the
     /// copies.
     pub fn stops_pods(&self) -> bool {
-        matches!(self.state, State::Behind | State::Disputed) || !self.rivals.is_empty()
+        matches!(self.state, State::Behind | State::Disputed) || !self.conflicts.is_empty()
     }
 }
 
 impl Inventory<'_> {
     /// Decides whether the claim's volume may be used, and what leads out if it may not.
-    pub fn verdict(&self) -> Verdict<'_> {
+    pub fn verdict(&self) -> Assessment<'_> {
         let status = self.status;
-        let verdict = |state, remedy, rivals| Verdict {
+        let verdict = |state, remedy, conflicts| Assessment {
             state,
             remedy,
-            rivals,
+            conflicts,
         };
         let is_owner_down = status.is_owner_deleted
             || status.down.contains(&status.owner)
@@ -99,11 +99,11 @@ impl Inventory<'_> {
         if is_changing {
             return verdict(State::Unknown, Remedy::Wait, Vec::new());
         }
-        let rivals = self.rivals();
+        let conflicts = self.conflicts();
         let is_owner_silent = self.unknown_node(&status.owner).is_some();
         // An owner that is ready and only slow to answer may be running the pods.
         if is_owner_silent && !is_owner_down {
-            return verdict(State::Unknown, Remedy::Reach, rivals);
+            return verdict(State::Unknown, Remedy::Reach, conflicts);
         }
         let is_waiting =
             status.is_surveying || (!is_owner_silent && (status.awaits_survey() || self.awaits_inspection()));
@@ -111,32 +111,32 @@ impl Inventory<'_> {
             _ if status.is_owner_deleted => State::Lost,
             _ if status.is_unused && self.copies.is_empty() => State::Healthy,
             _ if is_owner_silent => State::Unknown,
-            None if status.is_unused && rivals.is_empty() => State::Healthy,
+            None if status.is_unused && conflicts.is_empty() => State::Healthy,
             None if self.may_be_unmounted() => State::Unknown,
-            None if rivals.is_empty() && !self.is_absence_certain() => {
-                return verdict(State::Unknown, Remedy::Wait, rivals);
+            None if conflicts.is_empty() && !self.is_absence_certain() => {
+                return verdict(State::Unknown, Remedy::Wait, conflicts);
             }
             None => State::Lost,
-            Some(_) if !rivals.is_empty() || self.is_dispute_reported() => State::Disputed,
+            Some(_) if !conflicts.is_empty() || self.is_dispute_reported() => State::Disputed,
             Some(_) => State::Healthy,
         };
         match state {
-            State::Healthy if is_waiting => verdict(State::Unknown, Remedy::Wait, rivals),
-            State::Healthy => verdict(state, Remedy::None, rivals),
-            _ if is_waiting => verdict(state, Remedy::Wait, rivals),
+            State::Healthy if is_waiting => verdict(State::Unknown, Remedy::Wait, conflicts),
+            State::Healthy => verdict(state, Remedy::None, conflicts),
+            _ if is_waiting => verdict(state, Remedy::Wait, conflicts),
             State::Disputed => match self.remedy() {
                 Remedy::Recover(newest)
-                    if !self.is_volume(newest) && rivals.iter().all(|rival| self.is_reachable(rival)) =>
+                    if !self.is_volume(newest) && conflicts.iter().all(|copy| self.is_reachable(copy)) =>
                 {
-                    verdict(State::Behind, Remedy::Recover(newest), rivals)
+                    verdict(State::Behind, Remedy::Recover(newest), conflicts)
                 }
-                _ => verdict(state, self.choice(), rivals),
+                _ => verdict(state, self.choice(), conflicts),
             },
-            _ => verdict(state, self.remedy(), rivals),
+            _ => verdict(state, self.remedy(), conflicts),
         }
     }
 
-    fn rivals(&self) -> Vec<&Candidate> {
+    fn conflicts(&self) -> Vec<&Candidate> {
         let others = self.copies.iter().filter(|other| !self.is_volume(other));
         let Some(own) = &self.own else {
             return others.filter(|other| !other.is_unrelated).collect();
@@ -245,11 +245,11 @@ impl Inventory<'_> {
     /// that its repository calls rejected.
     fn may_have_been_rejected(&self, copy: &Candidate) -> bool {
         let was_replaced = copy.kind == CopyKind::Aside
-            && copy.namesake().is_none()
+            && copy.predecessor().is_none()
             && self
                 .own
                 .as_ref()
-                .is_none_or(|own| own.tenure != copy.lineage.tenure);
+                .is_none_or(|own| own.incarnation != copy.lineage.incarnation);
         let mut rejected = self.rejected_backups();
         !self.is_volume(copy)
             && (was_replaced
@@ -261,7 +261,7 @@ impl Inventory<'_> {
         if one.continues(other) {
             return true;
         }
-        let is_incomparable = one.namesake() == other.namesake()
+        let is_incomparable = one.predecessor() == other.predecessor()
             && ((other.kind == CopyKind::Aside && other.lineage.is_unverified())
                 || one.lineage.is_far_ahead_of(&other.lineage));
         if !other.is_given_up {

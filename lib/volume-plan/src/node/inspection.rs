@@ -7,7 +7,7 @@ use crate::inventory::Backups;
 /// The circumstances under which the repositories are inspected. Any change of them calls for a new
 /// inspection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Occasion {
+pub struct InspectionKey {
     epoch: u64,
     repository: Option<String>,
     survey: Option<Id>,
@@ -15,10 +15,10 @@ pub struct Occasion {
     is_missing: bool,
 }
 
-impl Occasion {
+impl InspectionKey {
     /// Returns the present occasion. A volume needs no inspection while it is being filled, nor if it has its
     /// files, no repository, and has never been through a restore.
-    pub(crate) fn of(status: &Status, has_volume: bool) -> Option<Self> {
+    pub(crate) fn new(status: &Status, has_volume: bool) -> Option<Self> {
         let placement = &status.placement;
         let occasion = Self {
             epoch: placement.epoch,
@@ -38,7 +38,7 @@ impl Occasion {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inspection {
     /// The occasion on which the inspection began.
-    pub occasion: Occasion,
+    pub occasion: InspectionKey,
     /// The latest backups.
     pub backups: Backups,
 }

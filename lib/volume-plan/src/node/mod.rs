@@ -15,7 +15,7 @@ use skiff_protocol::volume::{
 };
 
 pub use self::{
-    inspection::{Inspection, Occasion},
+    inspection::{Inspection, InspectionKey},
     report::unreadable_report,
 };
 use crate::inventory::{Backups, Candidate, Inventory, Sight};
@@ -47,8 +47,8 @@ pub struct Disk {
 
 impl Disk {
     /// Returns the occasion on which the owner has to inspect the repositories, if it has to.
-    pub fn occasion(&self, status: &Status) -> Option<Occasion> {
-        Occasion::of(status, self.lineage(VOLUME_ID).is_some())
+    pub fn occasion(&self, status: &Status) -> Option<InspectionKey> {
+        InspectionKey::new(status, self.lineage(VOLUME_ID).is_some())
     }
 
     /// Returns the result of the inspection, if that was made on the present occasion.
@@ -85,7 +85,7 @@ pub enum Change {
     Close(Id),
     /// Undoes `Close`.
     Reopen,
-    /// Makes a complete copy the volume, with a new tenure.
+    /// Makes a complete copy the volume, with a new incarnation.
     Install {
         /// The copy to install, of any kind. Its directory may have the volume's name already.
         copy: Id,
@@ -325,7 +325,7 @@ impl View<'_> {
         if !status.assigned_nodes().contains(self.node) {
             // An unassigned directory is in nobody's way. It keeps its name for as long as it may be the one
             // that a user is looking for.
-            let is_abandoned = own.is_some_and(|own| status.placement.abandoned.contains(&own.tenure));
+            let is_abandoned = own.is_some_and(|own| status.placement.abandoned.contains(&own.incarnation));
             return (is_continued || is_abandoned).then_some(Change::SetAside);
         }
         let moved = self.disk.closed.filter(|(id, seal)| {
@@ -356,13 +356,13 @@ impl View<'_> {
         let is_retired = self
             .retired()
             .any(|retired| retired.id == copy.id && retired.cause == Cause::Unneeded);
-        let Some(candidate) = Candidate::of(self.node, copy, self.status) else {
+        let Some(candidate) = Candidate::new(self.node, copy, self.status) else {
             return is_retired.then_some(Change::Discard(copy.id));
         };
         let own = &candidate.lineage;
-        // The first checkpoint after a move or a restart begins a timeline, within the same tenure.
+        // The first checkpoint after a move or a restart begins a timeline, within the same incarnation.
         let is_later_checkpoint = |owner: &Lineage| {
-            owner.head().0 == own.head().0 || (owner.tenure == own.tenure && own.covers(owner))
+            owner.head().0 == own.head().0 || (owner.incarnation == own.incarnation && own.covers(owner))
         };
         match self.owner_lineage() {
             // An incoming copy is set aside and not deleted, because the owner of a cancelled move may have

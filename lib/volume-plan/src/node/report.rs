@@ -118,7 +118,7 @@ fn keep_count(report: &mut Report, earlier: &Report) {
     let known = earlier.copies.iter().flatten().find(|copy| copy.id == VOLUME_ID);
     if let Some(new) = volume.and_then(|copy| copy.content.as_mut())
         && let Some(old) = known.and_then(|copy| copy.content.as_ref())
-        && (new.lineage.tenure, new.lineage.head().0) == (old.lineage.tenure, old.lineage.head().0)
+        && (new.lineage.incarnation, new.lineage.head().0) == (old.lineage.incarnation, old.lineage.head().0)
         && new.lineage.covers(&old.lineage)
     {
         *new = old.clone();

@@ -182,8 +182,8 @@ impl World {
         self.written.push(self.now);
         let volume = self.directory_mut(at, VOLUME_ID).unwrap();
         volume.rows |= row;
-        let tenure = volume.lineage().tenure;
-        *self.tenures.get_mut(&tenure).unwrap() |= row;
+        let incarnation = volume.lineage().incarnation;
+        *self.incarnations.get_mut(&incarnation).unwrap() |= row;
         if at == self.owner() {
             self.expected = self.expected.map(|rows| rows | row);
         }

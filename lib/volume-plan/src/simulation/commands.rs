@@ -208,7 +208,7 @@ impl World {
             self.assert_not_rejected(chosen);
         }
         self.count(if from.is_some() { "choice" } else { "recovery" });
-        if chosen.namesake().is_some() {
+        if chosen.predecessor().is_some() {
             self.count("other volume");
         }
         let is_rollback =
@@ -216,7 +216,9 @@ impl World {
         self.rollback = is_rollback.then_some(id);
         let kept = self.rows_of(chosen) | self.discarded;
         let lost = shown.iter().filter(|other| {
-            other.kind == CopyKind::Backup && other.namesake().is_none() && self.rows_of(other) & !kept != 0
+            other.kind == CopyKind::Backup
+                && other.predecessor().is_none()
+                && self.rows_of(other) & !kept != 0
         });
         self.choice = Some((id, BTreeSet::from_iter(lost.map(|other| other.id))));
 
@@ -229,7 +231,7 @@ impl World {
             if other.kind == CopyKind::Backup {
                 self.waived.1 |= self.rows_of(other);
             } else if inventory.is_volume(other) || !chosen.lineage.covers(&other.lineage) {
-                self.waived.0.push(other.lineage.tenure);
+                self.waived.0.push(other.lineage.incarnation);
             }
         }
         // The command also gives up the backups that it knows only from the nodes' reports.

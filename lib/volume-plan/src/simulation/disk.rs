@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 use skiff_protocol::volume::{
-    Content, CopyKind, HeldCopy, Id, Installed, Lineage, Namesake, Provenance, Seal, SourceKind, Succession,
-    UnknownSource, VOLUME_ID,
+    Content, CopyKind, HeldCopy, Id, Installed, Lineage, Predecessor, Provenance, Seal, SourceKind,
+    Succession, UnknownSource, VOLUME_ID,
 };
 
 use super::{Flaw, Rows, World};
@@ -51,8 +51,8 @@ pub fn succession(volume: u64) -> Option<Succession> {
     })
 }
 
-fn namesake(volume: u64, own: u64) -> Option<Namesake> {
-    (volume != own).then(|| Namesake {
+fn predecessor(volume: u64, own: u64) -> Option<Predecessor> {
+    (volume != own).then(|| Predecessor {
         volume: format!("pvc-{volume}"),
         succession: succession(volume),
     })
@@ -133,10 +133,10 @@ impl World {
         copy.id = new_id;
     }
 
-    /// Returns a directory for the present volume, with a tenure of its own.
+    /// Returns a directory for the present volume, with an incarnation of its own.
     pub fn new_volume(&mut self, at: usize, lineage: Lineage, rows: Rows) -> Directory {
-        let lineage = lineage.with_tenure(self.new_id());
-        self.tenures.insert(lineage.tenure, rows);
+        let lineage = lineage.with_incarnation(self.new_id());
+        self.incarnations.insert(lineage.incarnation, rows);
         let mut volume = Directory::new(self.control.volume, CopyKind::Volume, VOLUME_ID);
         volume.set_lineage(lineage, self.clock(at));
         volume.rows = rows;
@@ -155,7 +155,7 @@ impl World {
             id: copy.reported_id(own),
             content: copy.content.clone(),
             provenance: Provenance {
-                namesake: namesake(copy.volume, own),
+                predecessor: predecessor(copy.volume, own),
                 ..Provenance::default()
             },
         };
@@ -194,7 +194,7 @@ impl World {
             content: Some(backup.content.clone()),
             provenance: Provenance {
                 repository: Some(REPOSITORIES[backup.repository].into()),
-                namesake: namesake(backup.volume, own),
+                predecessor: predecessor(backup.volume, own),
                 is_rejected: backup.is_rejected,
                 is_superseded: false,
             },

@@ -121,9 +121,9 @@ struct World {
     written: Vec<i64>,
     /// The rows that the owner must have; `None` if an operator interferes.
     expected: Option<Rows>,
-    /// The rows that each directory has had, by its tenure.
-    tenures: BTreeMap<Id, Rows>,
-    /// The tenures and rows that the operator was shown, and chose to go on without.
+    /// The rows that each directory has had, by its incarnation.
+    incarnations: BTreeMap<Id, Rows>,
+    /// The incarnations and rows that the operator was shown, and chose to go on without.
     waived: (Vec<Id>, Rows),
     /// The rows that the operator has discarded with `import --replace`, or deleted with a claim.
     discarded: Rows,
@@ -163,7 +163,7 @@ impl World {
             flaw: None,
             written: Vec::new(),
             expected: Some(0),
-            tenures: BTreeMap::new(),
+            incarnations: BTreeMap::new(),
             waived: (Vec::new(), 0),
             discarded: 0,
             rejected: BTreeSet::new(),
@@ -219,7 +219,11 @@ impl World {
         let reachable = known.fold(backed_up, |rows, other| {
             rows | self.nodes[other].rows_of(is_expected)
         });
-        let waived = self.waived.0.iter().filter_map(|tenure| self.tenures.get(tenure));
+        let waived = self
+            .waived
+            .0
+            .iter()
+            .filter_map(|incarnation| self.incarnations.get(incarnation));
         let waived = waived.fold(self.waived.1 | self.discarded, |rows, more| rows | more);
         let missing = reachable & !waived & !self.volume(at).unwrap().rows;
         assert_eq!(
@@ -249,11 +253,11 @@ impl World {
                 if controller::start_failover(status, id, None).is_ok()
                     && let Some(reported) = reported
                 {
-                    // The owner's later writes include those in a tenure that it has not reported yet.
+                    // The owner's later writes include those in an incarnation that it has not reported yet.
                     let actual = self.volume(self.owner()).map(|volume| volume.lineage().clone());
                     let grown = actual.filter(|actual| actual.covers(&reported));
-                    self.waived.0.extend(grown.map(|grown| grown.tenure));
-                    self.waived.0.push(reported.tenure);
+                    self.waived.0.extend(grown.map(|grown| grown.incarnation));
+                    self.waived.0.push(reported.incarnation);
                 }
             }
             7..13 => controller::set_standby(status, self.rng.random_bool(0.8).then_some(NAMES[at]), id),
@@ -379,10 +383,10 @@ impl World {
             .owner_report()
             .and_then(|report| Some(report.installed?.id));
         // A node that was cut off may have installed a choice that was cancelled.
-        let tenure = |lineage: &Lineage| lineage.tenure;
+        let incarnation = |lineage: &Lineage| lineage.incarnation;
         if let Some((id, mut rejected)) = self.choice.take()
             && installed == Some(id)
-            && status.placement.basis.as_ref().map(tenure) == status.lineage().as_ref().map(tenure)
+            && status.placement.basis.as_ref().map(incarnation) == status.lineage().as_ref().map(incarnation)
         {
             // A chosen standby copy may have got a further update before it became the volume.
             let rows = self.volume(self.owner()).map_or(0, |volume| volume.rows);

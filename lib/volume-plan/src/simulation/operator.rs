@@ -245,7 +245,7 @@ impl Operator {
         let replaced = volume.lineage().clone();
         let discarded = std::mem::replace(&mut volume.rows, rows);
         volume.set_lineage(replaced.clone().next(None, id), time);
-        *world.tenures.get_mut(&replaced.tenure).unwrap() |= rows;
+        *world.incarnations.get_mut(&replaced.incarnation).unwrap() |= rows;
         world.discarded |= discarded;
     }
 }

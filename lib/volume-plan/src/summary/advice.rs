@@ -5,7 +5,7 @@ use skiff_protocol::volume::{Relative, SourceKind, UnknownSource};
 use skiff_support::remedy;
 
 use crate::{
-    inventory::{Inventory, Remedy, State, Verdict},
+    inventory::{Assessment, Inventory, Remedy, State},
     summary::{Problem, describe},
 };
 
@@ -28,7 +28,7 @@ pub fn advise(inventory: &Inventory<'_>, claim: &str, now: Timestamp) -> Option<
     let mut others = Vec::from_iter(inventory.copies.iter().filter(|copy| Some(*copy) != own));
     others.sort_by_key(|copy| {
         (
-            !verdict.rivals.contains(copy),
+            !verdict.conflicts.contains(copy),
             copy.is_unrelated,
             copy.is_given_up,
         )
@@ -47,13 +47,13 @@ pub fn advise(inventory: &Inventory<'_>, claim: &str, now: Timestamp) -> Option<
 }
 
 /// Whether a claim that no pod has used takes the place of one that a restore of the cluster has removed.
-fn is_created_again(inventory: &Inventory<'_>, verdict: &Verdict<'_>) -> bool {
+fn is_created_again(inventory: &Inventory<'_>, verdict: &Assessment<'_>) -> bool {
     let status = inventory.status;
-    status.is_unused && verdict.rivals.iter().any(|copy| copy.is_from_gap(status))
+    status.is_unused && verdict.conflicts.iter().any(|copy| copy.is_from_gap(status))
 }
 
 /// Returns the problem that a verdict means, without the copies and the way out.
-pub fn state_of(inventory: &Inventory<'_>, verdict: &Verdict<'_>) -> Option<Problem> {
+pub fn state_of(inventory: &Inventory<'_>, verdict: &Assessment<'_>) -> Option<Problem> {
     let status = inventory.status;
     let owner = &status.owner;
     let message = match (verdict.state, inventory.unknown_node(owner)) {
@@ -91,7 +91,7 @@ fn disk_error<'a>(inventory: &Inventory<'a>) -> Option<&'a str> {
 }
 
 /// Returns the sentences of a remedy. Of several ways, the one that loses least comes first.
-fn remedy_text(inventory: &Inventory<'_>, verdict: &Verdict<'_>, claim: &str) -> String {
+fn remedy_text(inventory: &Inventory<'_>, verdict: &Assessment<'_>, claim: &str) -> String {
     let status = inventory.status;
     let recover = remedy!("volume recover {claim}");
     let choose = remedy!("volume recover {claim} --from COPY");

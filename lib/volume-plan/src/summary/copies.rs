@@ -27,7 +27,7 @@ pub enum Relation {
 
 impl Relation {
     /// Compares `one` with `other`.
-    pub fn of(one: &Candidate, other: &Candidate) -> Self {
+    pub fn between(one: &Candidate, other: &Candidate) -> Self {
         let continuations = (one.continues(other), other.continues(one));
         let one = &one.lineage;
         let other = &other.lineage;
@@ -83,11 +83,11 @@ pub fn describe(
         CopyKind::Volume => "an unassigned volume",
         CopyKind::Incoming => "the copy of a move",
         CopyKind::Standby => "a standby copy",
-        CopyKind::Aside if candidate.namesake().is_some() => "a directory",
+        CopyKind::Aside if candidate.predecessor().is_some() => "a directory",
         CopyKind::Aside => "a copy that was set aside",
         CopyKind::Backup => "a backup",
     });
-    if let Some(volume) = candidate.namesake() {
+    if let Some(volume) = candidate.predecessor() {
         let relation = if candidate.is_from_gap(status) {
             "which had this claim's name until the cluster was restored"
         } else if candidate.is_of_later_volume(status) {
@@ -121,13 +121,17 @@ pub fn describe(
         // would call the volume earlier.
         text += ", with the latest writes of its pods";
     } else if let Some(other) = other.filter(|other| *other != candidate) {
-        let is_lagging = candidate.lineage.tenure == other.lineage.tenure
+        let is_lagging = candidate.lineage.incarnation == other.lineage.incarnation
             && candidate.continues(other)
             && is_live_volume(other);
         text += &if is_lagging {
             format!(", taken from {}, which may have later writes", other.name())
         } else {
-            format!(", {} {}", Relation::of(candidate, other).words(), other.name())
+            format!(
+                ", {} {}",
+                Relation::between(candidate, other).words(),
+                other.name()
+            )
         };
     }
     text + ")"
@@ -151,7 +155,7 @@ pub(crate) fn other_copies(inventory: &Inventory<'_>, now: Timestamp) -> Vec<Oth
         name: other.name(),
         kind: other.kind,
         time: other.time,
-        relation: own.map_or(Relation::Unknown, |own| Relation::of(other, own)),
+        relation: own.map_or(Relation::Unknown, |own| Relation::between(other, own)),
         description: describe(inventory, other, own, now),
     };
     inventory.copies.iter().filter(is_other).map(summarize).collect()

@@ -177,7 +177,7 @@ impl Summary {
             verdict: (!status.owner.is_empty()).then(|| inventory.verdict().state),
             is_snapshot: placement.is_snapshot,
             snapshot_time: installed.map(|installed| installed.seal.time),
-            activity: Activity::of(status),
+            activity: Activity::from_status(status),
             standbys: standbys.collect(),
             last_backup: status.last_backup().map(|backup| LastBackup {
                 id: backup.snapshot.clone(),
@@ -205,7 +205,7 @@ impl Summary {
 
 impl Activity {
     /// Returns the work in progress.
-    pub fn of(status: &Status) -> Option<Self> {
+    pub fn from_status(status: &Status) -> Option<Self> {
         let (step, id, node) = match &status.placement.handover {
             Some(handover) if handover.standby.is_some() => (Step::FailingOver, handover.id, &handover.to),
             Some(handover) if handover.phase == Phase::Copy => (Step::Moving, handover.id, &handover.to),

@@ -11,7 +11,7 @@ use skiff_backup_repository::{
 use skiff_protocol::volume::{Content, Generation};
 
 use super::{Engine, Error, ROOT, source::Source};
-use crate::Saved;
+use crate::SavedBackup;
 
 /// The limit on a pack's size. Several packs are in memory at once, and rustic's default grows with the
 /// repository.
@@ -21,7 +21,7 @@ const PACK_SIZE: &str = "8 MiB";
 const MAX_EARLIER: usize = 1000;
 
 impl Engine {
-    pub fn back_up(&self, tree: &Path, content: &Content) -> Result<Saved, Error> {
+    pub fn back_up(&self, tree: &Path, content: &Content) -> Result<SavedBackup, Error> {
         let saved = self.initialize().and_then(|()| {
             let backups = self.backups()?.0;
             let ancestors = self.ancestors(&backups, &content.lineage);
@@ -86,7 +86,7 @@ impl Engine {
         content: &Content,
         description: &str,
         parent: Option<String>,
-    ) -> Result<Saved, Error> {
+    ) -> Result<SavedBackup, Error> {
         self.locks().check()?;
         let source = Source {
             root: tree.into(),
@@ -134,7 +134,7 @@ impl Engine {
         self.locks().check()?;
         let (path, content) = self.backend.withheld.lock().take().ok_or(Error::Incomplete)?;
         self.backend.store.write(&path, content)?;
-        Ok(Saved {
+        Ok(SavedBackup {
             snapshot: snapshot.id.to_hex().to_string(),
             added_bytes: snapshot.summary.map_or(0, |summary| summary.data_added_packed),
         })

@@ -24,7 +24,7 @@ use super::{
     At as _, Engine, Error, Indexed, attributes,
     tree::{Step, blob},
 };
-use crate::{Restored, Selection};
+use crate::{RestoredBackup, Selection};
 
 const BLOCK_BYTES: usize = 4096;
 const PARALLEL_BLOBS: usize = 6;
@@ -52,7 +52,7 @@ pub fn prepare_restore(tree: &Path, id: &str) -> Result<bool, Error> {
 }
 
 impl Engine {
-    pub fn restore(&self, backup: &Backup, into: &Path, is_resumed: bool) -> Result<Restored, Error> {
+    pub fn restore(&self, backup: &Backup, into: &Path, is_resumed: bool) -> Result<RestoredBackup, Error> {
         self.extract(backup, into, is_resumed)
             .map_err(|error| self.backend.abort(error))?;
         let lineage = if backup.volume == self.volume {
@@ -60,7 +60,7 @@ impl Engine {
         } else {
             backup.history().in_other_volume()
         };
-        Ok(Restored {
+        Ok(RestoredBackup {
             snapshot: backup.id.clone(),
             time: backup.time,
             lineage,

@@ -103,8 +103,8 @@ impl Engine {
         let expired = rules
             .apply(own, &now)?
             .into_iter()
-            .filter(|verdict| !verdict.keep);
-        let expired: Vec<_> = expired.map(|verdict| verdict.snapshot.id).collect();
+            .filter(|decision| !decision.keep);
+        let expired: Vec<_> = expired.map(|decision| decision.snapshot.id).collect();
         Ok((is_first_today || !expired.is_empty()).then_some(expired))
     }
 

@@ -412,7 +412,7 @@ fn a_backup_is_expired_only_by_one_that_continues_it() {
         lineages.filter(|other| !f.lineage.lock().covers(other)).count()
     };
     f.engine("v").back_up_without_lineage(&f, 1);
-    let upgraded = Lineage::of_old_volume().next(None, Id(11));
+    let upgraded = Lineage::for_old_volume().next(None, Id(11));
     *f.lineage.lock() = upgraded.clone();
     f.save(&f.engine("v"), 2).unwrap();
     assert_eq!((f.restorable(), others()), (vec![1, 2], 0));

@@ -197,7 +197,7 @@ impl Store {
     }
 
     /// Makes a complete copy the volume `name`, unless another directory has that name. The volume begins a
-    /// new tenure.
+    /// new incarnation.
     pub fn install_copy(
         &self,
         copy: &Volume,
@@ -205,7 +205,7 @@ impl Store {
         installed: Installed,
         content: Content,
     ) -> Result<Volume, StoreError> {
-        let lineage = content.lineage.with_tenure(Id(rand::random()));
+        let lineage = content.lineage.with_incarnation(Id(rand::random()));
         copy.set_content(Some(&Content { lineage, ..content }))?;
         copy.reopen()?;
         copy.set_installed(installed)?;
@@ -299,7 +299,7 @@ fn read_record(path: &Path) -> Result<Option<(Id, Seal)>, StoreError> {
 mod tests {
     use super::*;
     use crate::{
-        holds::Hold,
+        holds::VolumeUse,
         local::tests::{NAME, filled},
     };
 
@@ -345,7 +345,9 @@ mod tests {
             Err(StoreError::Copying(_))
         ));
         drop(pinned);
-        Hold::new(&store.run_dir.join("pods/p"), NAME).take().unwrap();
+        VolumeUse::new(&store.run_dir.join("pods/p"), NAME)
+            .take()
+            .unwrap();
         assert_eq!(store.holders(NAME).unwrap(), ["p"]);
         assert!(matches!(
             store.close(&volume, Id(1), seal()),
@@ -381,7 +383,7 @@ mod tests {
         assert_eq!(volume.installed().unwrap(), Some(installed));
         assert_eq!(store.list().unwrap().len(), 2);
         let lineage = volume.lineage().unwrap().unwrap();
-        assert!(lineage.covers(&content.lineage) && lineage.tenure != content.lineage.tenure);
+        assert!(lineage.covers(&content.lineage) && lineage.incarnation != content.lineage.incarnation);
         store
             .discard(&aside, None)
             .and_then(|()| store.sweep(NAME, false))

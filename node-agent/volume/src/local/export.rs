@@ -6,7 +6,7 @@ use skiff_protocol::volume::Lineage;
 
 use super::{
     Info, Role, Store, StoreError, Volume,
-    archive::{BLOCK, Written, pax, writer},
+    archive::{ArchiveSummary, BLOCK, pax, writer},
 };
 
 /// The last bytes of an archive. An import refuses one that lacks them.
@@ -28,7 +28,7 @@ impl Export {
     ///
     /// # Errors
     /// Fails if a file cannot be read, or if `out` fails.
-    pub fn write_entries(&self, out: impl Write) -> Result<Written, StoreError> {
+    pub fn write_entries(&self, out: impl Write) -> Result<ArchiveSummary, StoreError> {
         let lineage = self.lineage.as_ref();
         let comment = lineage.map(|lineage| format!("{} {} {lineage}", pax::LINEAGE, self.name));
         writer::write(&self.dir, comment.as_ref().map(String::as_bytes), out)
@@ -53,7 +53,7 @@ impl Store {
     ///
     /// # Errors
     /// Also fails if a pod uses the volume at any time meanwhile. The archive then lacks its end marker.
-    pub fn export(&self, volume: &Volume, mut out: impl Write) -> Result<Written, StoreError> {
+    pub fn export(&self, volume: &Volume, mut out: impl Write) -> Result<ArchiveSummary, StoreError> {
         let unpaused = || StoreError::Unpaused(volume.name.clone());
         if self.is_in_use(&volume.name) {
             return Err(unpaused());
@@ -106,7 +106,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        holds::Hold,
+        holds::VolumeUse,
         local::tests::{NAME, filled},
     };
 
@@ -138,7 +138,9 @@ mod tests {
             store.import("pvc-2", &out.1[..], true),
             Err(StoreError::Archive(_))
         ));
-        Hold::new(&store.run_dir.join("pods/p"), NAME).take().unwrap();
+        VolumeUse::new(&store.run_dir.join("pods/p"), NAME)
+            .take()
+            .unwrap();
         assert!(matches!(
             store.export(&volume, io::sink()),
             Err(StoreError::Unpaused(_))

@@ -21,9 +21,9 @@ pub(crate) struct Binding {
     pub serial: u64,
 }
 
-/// The meaning of an object for the volume's description.
+/// The result of comparing a PersistentVolume with the volume's description.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum BindingCheck {
     /// The description is up to date.
     Current,
     /// The object is to get this serial number, and the description this binding.
@@ -33,7 +33,7 @@ pub(crate) enum Verdict {
 }
 
 impl Binding {
-    pub fn of(volume: &PersistentVolume) -> Self {
+    pub fn from_volume(volume: &PersistentVolume) -> Self {
         let spec = volume.spec.as_ref();
         let policy = spec.and_then(|spec| spec.persistent_volume_reclaim_policy.clone());
         let claim_uid = spec.and_then(|spec| spec.claim_ref.as_ref()?.uid.clone());
@@ -55,18 +55,18 @@ impl Binding {
     }
 
     /// Compares an object's binding with the recorded one.
-    pub fn judge(self, recorded: Option<&Self>) -> Verdict {
+    pub fn compare(self, recorded: Option<&Self>) -> BindingCheck {
         if let Some(recorded) = recorded {
             if self == *recorded {
-                return Verdict::Current;
+                return BindingCheck::Current;
             }
             let agrees = recorded.deletes() && self.claim_uid == recorded.claim_uid;
             if self.serial < recorded.serial && self.deletes() && !agrees {
-                return Verdict::RolledBack;
+                return BindingCheck::RolledBack;
             }
         }
         let newest = self.serial.max(recorded.map_or(0, |recorded| recorded.serial));
-        Verdict::Changed(Self {
+        BindingCheck::Changed(Self {
             serial: newest.saturating_add(1),
             ..self
         })
@@ -93,12 +93,12 @@ mod tests {
             binding("Delete", "", 5),
         ] {
             for serial in [0, 4] {
-                let verdict = binding("Delete", "a", serial).judge(Some(&recorded));
-                assert_eq!(verdict, Verdict::RolledBack);
+                let verdict = binding("Delete", "a", serial).compare(Some(&recorded));
+                assert_eq!(verdict, BindingCheck::RolledBack);
             }
-            let changed = Verdict::Changed(binding("Delete", "a", 6));
-            assert_eq!(binding("Delete", "a", 5).judge(Some(&recorded)), changed);
-            assert_eq!(recorded.clone().judge(Some(&recorded)), Verdict::Current);
+            let changed = BindingCheck::Changed(binding("Delete", "a", 6));
+            assert_eq!(binding("Delete", "a", 5).compare(Some(&recorded)), changed);
+            assert_eq!(recorded.clone().compare(Some(&recorded)), BindingCheck::Current);
         }
     }
 
@@ -106,10 +106,10 @@ mod tests {
     fn an_older_object_that_retains_or_agrees_is_brought_up_to_date() {
         let recorded = binding("Delete", "b", 5);
         for (policy, claim) in [("Retain", "a"), ("Delete", "b")] {
-            let verdict = binding(policy, claim, 1).judge(Some(&recorded));
-            assert_eq!(verdict, Verdict::Changed(binding(policy, claim, 6)));
+            let verdict = binding(policy, claim, 1).compare(Some(&recorded));
+            assert_eq!(verdict, BindingCheck::Changed(binding(policy, claim, 6)));
         }
-        let first = binding("Delete", "a", 0).judge(None);
-        assert_eq!(first, Verdict::Changed(binding("Delete", "a", 1)));
+        let first = binding("Delete", "a", 0).compare(None);
+        assert_eq!(first, BindingCheck::Changed(binding("Delete", "a", 1)));
     }
 }

@@ -59,7 +59,9 @@ impl Store {
             .and_then(|origin| Ok(rustix::fs::syncfs(&staging.lock).map(|()| origin)?))
             .map_err(StoreError::Archive)
             .and_then(|origin| {
-                let exported = origin.filter(|(of, _)| of == name).map(|(_, lineage)| lineage);
+                let exported = origin
+                    .filter(|(volume, _)| volume == name)
+                    .map(|(_, lineage)| lineage);
                 self.install(name, &data, exported, replace)
             });
         let removed = tree::remove(&staging.dir).map_err(StoreError::Remove);
@@ -101,7 +103,9 @@ impl Store {
         let _lock = self.lock()?;
         let id = Id(rand::random());
         let time = Timestamp::now();
-        let lineage = exported.map_or(Lineage::new(id), |lineage| lineage.next(None, id).with_tenure(id));
+        let lineage = exported.map_or(Lineage::new(id), |lineage| {
+            lineage.next(None, id).with_incarnation(id)
+        });
         let content = Content { lineage, time };
         let Some(volume) = self.import_target(name, replace)? else {
             return self.create_locked(name, &Info::default(), |path| {

@@ -51,7 +51,7 @@ impl Label {
 
 struct Record {
     generation: Generation,
-    tenure: Id,
+    incarnation: Id,
     time: Timestamp,
 }
 
@@ -88,7 +88,7 @@ impl Volume {
     /// Describes the directory for a report. `role` and the placement's `epoch` matter only for a directory
     /// of an earlier release.
     pub fn held(&self, role: Role, epoch: u64) -> Result<HeldCopy, StoreError> {
-        let of_label = |Label { seal, lineage }| Content {
+        let label_content = |Label { seal, lineage }| Content {
             lineage: lineage.unwrap_or_else(|| earlier_releases::lineage_of_copy(seal, epoch)),
             time: seal.time,
         };
@@ -96,10 +96,10 @@ impl Volume {
             None => (protocol::CopyKind::Volume, VOLUME_ID, self.content(role)?),
             Some((_, CopyKind::Aside, id)) => (protocol::CopyKind::Aside, id, self.content(Role::Other)?),
             Some((_, CopyKind::Incoming, id)) => {
-                (protocol::CopyKind::Incoming, id, self.label()?.map(of_label))
+                (protocol::CopyKind::Incoming, id, self.label()?.map(label_content))
             }
             Some((_, CopyKind::Standby, id)) => {
-                (protocol::CopyKind::Standby, id, self.label()?.map(of_label))
+                (protocol::CopyKind::Standby, id, self.label()?.map(label_content))
             }
         };
         Ok(HeldCopy {
@@ -153,7 +153,7 @@ impl Volume {
             .lineage()?
             .ok_or_else(|| StoreError::Missing(self.name.clone()))?;
         if !self.has_lineage()? {
-            lineage.tenure = Id(rand::random());
+            lineage.incarnation = Id(rand::random());
         }
         // If the write fails, it may still have taken effect. The next generation then begins a new timeline.
         let written = WRITTEN.lock().remove(&self.dir);
@@ -216,7 +216,7 @@ fn read_record(path: &Path) -> io::Result<Record> {
         let mut number = || u64::from_str_radix(fields.next()?, 16).ok();
         Some(Record {
             generation: Generation(Id(number()?), number()?),
-            tenure: Id(number()?),
+            incarnation: Id(number()?),
             time: Timestamp::from_second(number()?.try_into().ok()?).ok()?,
         })
     };
@@ -241,7 +241,7 @@ fn read(dir: &Path) -> io::Result<Option<Content>> {
         return Ok(None);
     };
     let timelines = latest.iter().rev().map(|record| record.generation).collect();
-    let lineage = Lineage::from_parts(head.tenure, forgotten, timelines).map_err(io::Error::other)?;
+    let lineage = Lineage::from_parts(head.incarnation, forgotten, timelines).map_err(io::Error::other)?;
     Ok(Some(Content {
         lineage,
         time: head.time,
@@ -265,7 +265,7 @@ pub(super) fn write(dir: &Path, content: Option<&Content>) -> io::Result<()> {
             let seconds = time.as_second().max(0);
             skiff_sys::tree::remove(&unfinished)?;
             symlink(
-                format!("{VERSION}{id} {count:x} {} {seconds:x}", lineage.tenure),
+                format!("{VERSION}{id} {count:x} {} {seconds:x}", lineage.incarnation),
                 &unfinished,
             )?;
             fs::rename(&unfinished, dir.join(format!("{PREFIX}{number}")))?;
@@ -278,7 +278,7 @@ pub(super) fn write(dir: &Path, content: Option<&Content>) -> io::Result<()> {
 mod tests {
     use super::*;
     use crate::{
-        holds::Hold,
+        holds::VolumeUse,
         local::tests::{NAME, filled},
     };
 
@@ -309,7 +309,7 @@ mod tests {
         assert_eq!(records(volume.dir()).unwrap().len(), MAX_TIMELINES);
         volume
             .set_content(Some(&Content {
-                lineage: Lineage::of_old_volume(),
+                lineage: Lineage::for_old_volume(),
                 time: Timestamp::now(),
             }))
             .unwrap();
@@ -329,7 +329,7 @@ mod tests {
     fn a_volume_of_an_earlier_release_continues_its_copies_only_on_its_owner() {
         let (_dir, store, volume) = filled();
         volume.set_content(None).unwrap();
-        let old_backup = Lineage::of_old_copy(Timestamp::now());
+        let old_backup = Lineage::for_old_copy(Timestamp::now());
         assert!(
             !volume
                 .held(Role::Other, 0)
@@ -349,7 +349,7 @@ mod tests {
         let earlier = store.fork(&volume).unwrap();
         let archive = export(&store, &volume);
         let exported = lineage(&volume);
-        let hold = Hold::new(&store.run_dir.join("pods/p"), NAME);
+        let hold = VolumeUse::new(&store.run_dir.join("pods/p"), NAME);
         hold.take().unwrap();
         store.export_in_place(&volume);
         let later = lineage(&volume);

@@ -20,7 +20,7 @@ pub(crate) mod store;
 mod tests;
 
 pub use self::{
-    archive::Written,
+    archive::ArchiveSummary,
     copies::{CopyKind, VolumePin},
     export::{END_MARKER, Export},
     files::StoreError,

@@ -45,7 +45,9 @@ impl Store {
         let mut archive = Reader::new(archive);
         let mut first = archive.next().map_err(StoreError::Archive)?;
         let origin = first.as_mut().and_then(|member| member.origin.take());
-        let exported = origin.filter(|(of, _)| of == name).map(|(_, lineage)| lineage);
+        let exported = origin
+            .filter(|(volume, _)| volume == name)
+            .map(|(_, lineage)| lineage);
         fs::create_dir_all(&self.data_dir).map_err(StoreError::io("create", &self.data_dir))?;
         let staging = match self.find(name)? {
             Some(volume) if volume.lineage()?.is_none() => {
@@ -64,7 +66,7 @@ impl Store {
         };
         staging.clear()?;
         let id = Id(rand::random());
-        let lineage = exported.map_or(Lineage::new(id), |lineage| lineage.with_tenure(id));
+        let lineage = exported.map_or(Lineage::new(id), |lineage| lineage.with_incarnation(id));
         let data = staging.data();
         let mut losses = Warnings::default();
         let result = unpack(first, archive, &data, Some(&mut losses))

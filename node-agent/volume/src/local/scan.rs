@@ -8,7 +8,7 @@ use std::{
 
 use sha2::{Digest as _, Sha256};
 use skiff_protocol::volume::{
-    self as protocol, Gap, Id, Namesake, Ownership, SourceKind, Stray, UnknownSource,
+    self as protocol, Gap, Id, Orphan, Ownership, Predecessor, SourceKind, UnknownSource,
 };
 use skiff_volume_plan::node::Disk;
 
@@ -97,12 +97,12 @@ impl Store {
                     }
                     held
                 }
-                _ => match self.later_namesake(&found, subject) {
-                    Ok(Some(namesake)) => {
+                _ => match self.later_predecessor(&found, subject) {
+                    Ok(Some(predecessor)) => {
                         let mut held = found.held(Role::Other, u64::MAX)?;
                         held.kind = protocol::CopyKind::Aside;
                         held.id = id_of(&found);
-                        held.provenance.namesake = Some(namesake);
+                        held.provenance.predecessor = Some(predecessor);
                         held
                     }
                     Ok(None) => continue,
@@ -131,16 +131,20 @@ impl Store {
         Ok(())
     }
 
-    fn later_namesake(&self, found: &Volume, subject: &Subject) -> Result<Option<Namesake>, StoreError> {
+    fn later_predecessor(
+        &self,
+        found: &Volume,
+        subject: &Subject,
+    ) -> Result<Option<Predecessor>, StoreError> {
         if subject.is_released || found.volume_name() == subject.name {
             return Ok(None);
         }
-        let Some(stray) = stray_of(found)? else {
+        let Some(orphan) = read_orphan(found)? else {
             return Ok(None);
         };
-        let is_later = stray.claim == subject.info.claim
-            && stray.disputes(subject.info.succession, &subject.gaps, subject.ownership.as_ref());
-        Ok((is_later && self.is_own(found)?).then_some(stray.namesake))
+        let is_later = orphan.claim == subject.info.claim
+            && orphan.disputes(subject.info.succession, &subject.gaps, subject.ownership.as_ref());
+        Ok((is_later && self.is_own(found)?).then_some(orphan.predecessor))
     }
 
     fn unknown_dirs(&self) -> Result<Vec<UnknownSource>, StoreError> {
@@ -165,7 +169,7 @@ impl Store {
     /// Returns the volumes of which this node has any directory of its own, each with its last claim if that
     /// is known. A directory whose description cannot be read is included, so that the worker of its volume
     /// reports the error.
-    pub fn own_volumes(&self) -> Result<BTreeMap<String, Option<Stray>>, StoreError> {
+    pub fn own_volumes(&self) -> Result<BTreeMap<String, Option<Orphan>>, StoreError> {
         let mut all = BTreeMap::new();
         if self.may_have_volumes() {
             for found in self
@@ -175,7 +179,7 @@ impl Store {
             {
                 let known = all.entry(found.volume_name().to_owned()).or_insert(None);
                 if known.is_none() {
-                    *known = stray_of(found).unwrap_or(None);
+                    *known = read_orphan(found).unwrap_or(None);
                 }
             }
         }
@@ -237,16 +241,16 @@ impl Store {
 }
 
 /// Returns a directory's last claim. A directory that has just been deleted has none.
-fn stray_of(found: &Volume) -> Result<Option<Stray>, StoreError> {
+fn read_orphan(found: &Volume) -> Result<Option<Orphan>, StoreError> {
     let info = match found.info() {
         Ok(info) if !info.claim.is_empty() => info,
         Ok(_) | Err(StoreError::Missing(_)) => return Ok(None),
         Err(error) => return Err(error),
     };
-    Ok(Some(Stray {
+    Ok(Some(Orphan {
         claim: info.claim,
         namespace_uid: info.namespace_uid,
-        namesake: Namesake {
+        predecessor: Predecessor {
             volume: found.volume_name().into(),
             succession: info.succession,
         },
@@ -278,7 +282,7 @@ fn is_of_other_namespace(copy: &Volume, subject: &Subject) -> Result<bool, Store
 
 /// Returns the ID by which a report names a directory of another volume.
 fn id_of(found: &Volume) -> Id {
-    Id::of_digest(Sha256::digest(&found.name).into())
+    Id::from_digest(Sha256::digest(&found.name).into())
 }
 
 #[cfg(test)]

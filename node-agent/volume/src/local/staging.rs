@@ -120,7 +120,7 @@ impl Store {
         }
         let recorded = match content {
             Some(Content { lineage, time }) => {
-                let lineage = lineage.with_tenure(Id(rand::random()));
+                let lineage = lineage.with_incarnation(Id(rand::random()));
                 lineage::write(dir, Some(&Content { lineage, time }))
             }
             None => lineage::begin(dir),
@@ -164,8 +164,10 @@ impl Store {
         let _lock = self.lock()?;
         let missing = || StoreError::Missing(name.into());
         let (_, staged) = self.staged(name)?.ok_or_else(missing)?;
-        let turn = File::open(&staged.dir).map_err(StoreError::io("open", &staged.dir))?;
-        turn.try_lock().map_err(|_| StoreError::InUse(name.into()))?;
+        let staging_lock = File::open(&staged.dir).map_err(StoreError::io("open", &staged.dir))?;
+        staging_lock
+            .try_lock()
+            .map_err(|_| StoreError::InUse(name.into()))?;
         staged.installed()?.ok_or_else(missing)?;
         let aside = match self.find_assigned(name)? {
             Some(volume) => {
@@ -197,7 +199,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        holds::Hold,
+        holds::VolumeUse,
         local::tests::{NAME, filled},
     };
 
@@ -223,7 +225,7 @@ mod tests {
         store.sweep(NAME, false).unwrap();
         assert!(store.staged(NAME).unwrap().is_none());
         build();
-        let hold = Hold::new(&store.run_dir.join("pods/p"), NAME);
+        let hold = VolumeUse::new(&store.run_dir.join("pods/p"), NAME);
         hold.take().unwrap();
         assert!(matches!(store.install_staged(NAME), Err(StoreError::InUse(_))));
         assert_eq!(read(&volume), "old");

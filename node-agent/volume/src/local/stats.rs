@@ -102,7 +102,7 @@ impl Default for Stats {
 
 impl Stats {
     /// Waits until a volume of this namespace may be measured.
-    pub(crate) async fn turn(&self, namespace: &str) -> Permit {
+    pub(crate) async fn permit(&self, namespace: &str) -> Permit {
         self.measuring.acquire(namespace).await
     }
 

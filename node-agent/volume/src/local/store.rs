@@ -25,11 +25,11 @@ use skiff_sys::tree;
 
 use super::{
     Owner, StoreError,
-    fence::{Binding, Verdict},
+    fence::{Binding, BindingCheck},
     files::{make_dir, read, sync_dir, write},
     lineage, staging,
 };
-use crate::{fs::list, holds::Hold, usage::Usage};
+use crate::{fs::list, holds::VolumeUse, usage::Usage};
 
 pub(crate) const INFO: &str = "volume.json";
 pub(crate) const DATA: &str = "data";
@@ -133,7 +133,7 @@ impl Volume {
     /// # Errors
     /// If the volume cannot be opened. Unreadable files inside it are left out.
     pub fn usage(&self) -> Result<Usage, StoreError> {
-        Usage::of_tree(&self.path()).map_err(StoreError::io("measure", &self.path()))
+        Usage::measure_tree(&self.path()).map_err(StoreError::io("measure", &self.path()))
     }
 }
 
@@ -153,8 +153,9 @@ impl Store {
         locked.map_err(StoreError::io("lock", &self.data_dir))
     }
 
-    pub(crate) fn holds(&self, name: &str) -> Result<Vec<Hold>, StoreError> {
-        Hold::all(&self.run_dir, name).map_err(StoreError::io("find the users of a volume in", &self.run_dir))
+    pub(crate) fn holds(&self, name: &str) -> Result<Vec<VolumeUse>, StoreError> {
+        VolumeUse::all(&self.run_dir, name)
+            .map_err(StoreError::io("find the users of a volume in", &self.run_dir))
     }
 
     /// Returns whether a pod on this node uses the volume. A volume whose holds cannot be read counts as
@@ -187,11 +188,11 @@ impl Store {
         volumes.sort_by(|one, other| one.name.cmp(&other.name));
         let mut distinct = Vec::<Volume>::new();
         for volume in volumes {
-            let mut namesakes = distinct
+            let mut same_name = distinct
                 .iter()
                 .rev()
                 .take_while(|known| known.name == volume.name);
-            if !namesakes.any(|known| known.is_same_directory(&volume)) {
+            if !same_name.any(|known| known.is_same_directory(&volume)) {
                 distinct.push(volume);
             }
         }
@@ -285,7 +286,7 @@ impl Store {
         let lock = self.lock()?;
         self.check_unused(name)?;
         match self.find_assigned(name)? {
-            Some(volume) if binding.judge(volume.info()?.binding.as_ref()) == Verdict::RolledBack => {
+            Some(volume) if binding.compare(volume.info()?.binding.as_ref()) == BindingCheck::RolledBack => {
                 return Err(StoreError::RolledBack(name.to_owned()));
             }
             Some(volume) if self.is_borrowed(&volume)? => return self.check_own(&volume),

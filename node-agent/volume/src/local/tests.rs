@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use super::{Info, Owner, Store, StoreError, Volume, fence::Binding};
 use crate::{
     fs::entries,
-    holds::Hold,
+    holds::VolumeUse,
     provisioned::{is_stored_on, monitor::is_to_be_deleted},
 };
 
@@ -81,7 +81,7 @@ fn archive(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
 fn a_held_volume_is_neither_deleted_nor_replaced() {
     let (dir, store, volume) = filled();
     let pod = dir.path().join("run/pods/uid");
-    Hold::new(&pod, NAME).take().unwrap();
+    VolumeUse::new(&pod, NAME).take().unwrap();
     assert!(matches!(
         reclaim(&store, NAME, dir.path()),
         Err(StoreError::InUse(_))
@@ -149,7 +149,7 @@ fn an_object_from_before_a_retain_deletes_nothing() {
 }
 
 #[test]
-fn of_nodes_that_start_at_once_one_gets_the_directory() {
+fn for_nodes_that_start_at_once_one_gets_the_directory() {
     let dir = tempfile::tempdir().unwrap();
     let disk = dir.path().join("disk");
     let start = std::sync::Barrier::new(8);

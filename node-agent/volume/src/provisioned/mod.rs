@@ -66,8 +66,8 @@ pub fn info(volume: &PersistentVolume) -> Info {
     Info {
         claim: claim.unwrap_or_default(),
         capacity: capacity.unwrap_or_default(),
-        succession: Succession::of_volume(volume.annotations()),
-        namespace_uid: Ownership::of_volume(volume.annotations()).map(|record| record.adoption.uid),
+        succession: Succession::from_annotations(volume.annotations()),
+        namespace_uid: Ownership::from_annotations(volume.annotations()).map(|record| record.adoption.uid),
         ..Info::default()
     }
 }
@@ -79,7 +79,7 @@ pub fn subject(volume: &PersistentVolume, status: &Status, node: &str) -> Subjec
         name: volume.name_any(),
         info: info(volume),
         gaps: status.gaps.clone(),
-        ownership: Ownership::of_volume(volume.annotations()),
+        ownership: Ownership::from_annotations(volume.annotations()),
         is_released: phase == Some("Released"),
         role: if status.owner == node {
             Role::Owner

@@ -31,7 +31,7 @@ use crate::{
     fs::unblock,
     local::{
         Info, Store, StoreError,
-        fence::{Binding, Verdict},
+        fence::{Binding, BindingCheck},
         stats::Sample,
     },
 };
@@ -214,10 +214,10 @@ async fn record(context: &Context, volume: &PersistentVolume) -> Result<bool, Er
     if is_borrowed {
         return Ok(true);
     }
-    let binding = match Binding::of(volume).judge(old.binding.as_ref()) {
-        Verdict::Current => old.binding,
-        Verdict::RolledBack => return Err(StoreError::RolledBack(name).into()),
-        Verdict::Changed(binding) => {
+    let binding = match Binding::from_volume(volume).compare(old.binding.as_ref()) {
+        BindingCheck::Current => old.binding,
+        BindingCheck::RolledBack => return Err(StoreError::RolledBack(name).into()),
+        BindingCheck::Changed(binding) => {
             let annotations = json!({CREATED: binding.serial.to_string()});
             let metadata = json!({"resourceVersion": volume.resource_version(), "annotations": annotations});
             patch_volume(context, volume, json!({"metadata": metadata})).await?;
@@ -262,7 +262,7 @@ async fn reclaim(context: &Context, volume: &PersistentVolume) -> Result<(), Err
     if let Some(home) = home(&live) {
         let store = context.store();
         let name = live.name_any();
-        let binding = Binding::of(&live);
+        let binding = Binding::from_volume(&live);
         unblock(move || store.reclaim(&name, &home, binding)).await?;
         info!(volume = live.name_any(), "deleted the data of a released volume");
     }
@@ -312,7 +312,7 @@ async fn measure(context: &Context, volume: &PersistentVolume) -> Duration {
     let size = Quantity(info.capacity);
     let capacity = quantity::value(&size).and_then(|bytes| u64::try_from(bytes).ok());
     let namespace = claim.namespace.as_deref().unwrap_or_default();
-    let _turn = context.stats.turn(namespace).await;
+    let _permit = context.stats.permit(namespace).await;
     let began = Instant::now();
     let key = name.clone();
     let reference = claim.clone();

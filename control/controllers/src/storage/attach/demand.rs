@@ -43,7 +43,7 @@ pub struct Demand {
 
 impl Demand {
     /// Collects the needs of all pods of a node.
-    pub fn of_node(caches: &Caches, node: &str) -> Self {
+    pub fn for_node(caches: &Caches, node: &str) -> Self {
         let mut demand = Self::default();
         for key in caches.pods.on_node(node) {
             if let Some(pod) = caches.pods.get_key(&key).filter(|pod| holds_volumes(pod)) {

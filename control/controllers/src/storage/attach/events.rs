@@ -63,7 +63,7 @@ pub fn explain_delay(client: &Client, need: &Need, attachment: &VolumeAttachment
 
 /// Reports that another node has the volume. Names no pod of another namespace.
 pub fn explain_conflict(client: &Client, need: &Need, other_node: &str) {
-    let other = Demand::of_node(&client.caches, other_node)
+    let other = Demand::for_node(&client.caches, other_node)
         .needs
         .remove(&need.id.attachment_name(other_node));
     for pod in &need.pods {

@@ -189,7 +189,7 @@ impl Controller {
     async fn reconcile(&self, name: &str) -> Outcome {
         let client = &self.client;
         let caches = &*self.client.caches;
-        let demand = Demand::of_node(caches, name);
+        let demand = Demand::for_node(caches, name);
         self.waiting.lock().remove(name);
         if demand.has_unbound {
             self.waiting.lock().insert(name.into());

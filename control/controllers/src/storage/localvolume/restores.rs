@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeCl
 use skiff_formats::json::text;
 use skiff_protocol::names::backup_repository::{SECRET_NAMESPACE, SECRET_PREFIX};
 use skiff_protocol::volume::{
-    GAPS, Gap, INVENTORY_PENDING, InvalidRecord, Origin, RESTORES, SURVEY, Status, Stray, decode, encode,
+    GAPS, Gap, INVENTORY_PENDING, InvalidRecord, Origin, Orphan, RESTORES, SURVEY, Status, decode, encode,
 };
 use skiff_volume_plan::{
     gaps::Restores,
@@ -78,8 +78,8 @@ pub fn guard(
     {
         status.gaps = restores.gaps_of(&name);
     }
-    let is_relevant = |word: &str| match Stray::parse(word) {
-        Some(stray) => stray.claim == name && record::is_disputed_by(volume, &status, &stray),
+    let is_relevant = |word: &str| match Orphan::parse(word) {
+        Some(orphan) => orphan.claim == name && record::is_disputed_by(volume, &status, &orphan),
         None => word == volume.name() || word == INVENTORY_PENDING,
     };
     let nodes = caches.nodes.all();

@@ -6,7 +6,7 @@ use std::{
 };
 
 use skiff_objects::Conditions as _;
-use skiff_protocol::volume::{INVENTORY_PENDING, Placement, Stray};
+use skiff_protocol::volume::{INVENTORY_PENDING, Orphan, Placement};
 use skiff_volume_plan::{
     controller,
     inventory::{Inventory, Remedy, Sight, State},
@@ -32,7 +32,7 @@ pub struct Inventories {
     holders: HashMap<String, Vec<String>>,
     /// The volumes of the namespace that nodes have although the cluster does not, with those nodes, by claim
     /// name.
-    strays: HashMap<String, Vec<(String, Stray)>>,
+    orphans: HashMap<String, Vec<(String, Orphan)>>,
     /// Whether a ready node has yet to take its inventory after the restore.
     is_pending: bool,
     /// The other nodes that have yet to take it.
@@ -56,15 +56,15 @@ impl Inventories {
                         .or_default()
                         .push(node.name().into());
                 }
-                if let Some(stray) = Stray::parse(name)
-                    && let Some(claim) = stray
+                if let Some(orphan) = Orphan::parse(name)
+                    && let Some(claim) = orphan
                         .claim
                         .strip_prefix(namespace)
                         .and_then(|rest| rest.strip_prefix('/'))
-                    && caches.volumes.get("", &stray.namesake.volume).is_none()
+                    && caches.volumes.get("", &orphan.predecessor.volume).is_none()
                 {
-                    let strays = all.strays.entry(claim.into()).or_default();
-                    strays.push((node.name().into(), stray));
+                    let orphans = all.orphans.entry(claim.into()).or_default();
+                    orphans.push((node.name().into(), orphan));
                 }
             }
         }
@@ -73,8 +73,8 @@ impl Inventories {
 
     /// Returns the volumes of a claim's name that the cluster does not know, each with a node that has a
     /// directory of it.
-    pub fn strays(&self, claim: &str) -> &[(String, Stray)] {
-        self.strays.get(claim).map_or(&[], Vec::as_slice)
+    pub fn orphans(&self, claim: &str) -> &[(String, Orphan)] {
+        self.orphans.get(claim).map_or(&[], Vec::as_slice)
     }
 }
 
@@ -102,8 +102,8 @@ impl Pass<'_> {
             .get(volume.stored.name())
             .into_iter()
             .flatten();
-        let later = self.inventories.strays(volume.claim_name()).iter();
-        let later = later.filter(|(_, stray)| is_disputed_by(&volume.stored, &volume.status, stray));
+        let later = self.inventories.orphans(volume.claim_name()).iter();
+        let later = later.filter(|(_, orphan)| is_disputed_by(&volume.stored, &volume.status, orphan));
         for node in Vec::from_iter(holders.chain(later.map(|(node, _)| node))) {
             controller::add_holder(&mut volume.status, node, new_id());
         }
@@ -127,7 +127,7 @@ impl Pass<'_> {
         let verdict = inventory.verdict();
         // The timer's condition names only the copies, because the message has ages that change.
         let condition = || {
-            let names = Vec::from_iter(verdict.rivals.iter().map(|rival| rival.name()));
+            let names = Vec::from_iter(verdict.conflicts.iter().map(|copy| copy.name()));
             format!("{} is {:?} beside {names:?}", volume.stored.name(), verdict.state)
         };
         // A node that is not ready has events of its own.

@@ -43,7 +43,7 @@ use k8s_openapi::api::{
 use parking_lot::Mutex;
 use skiff_objects::PodFacts as _;
 use skiff_protocol::volume::{
-    REQUEST, RETENTION_PAUSED, Relative, SCAN, SETTING_KEYS, STATUS, SURVEY, Stray, awaits_confirmation,
+    Orphan, REQUEST, RETENTION_PAUSED, Relative, SCAN, SETTING_KEYS, STATUS, SURVEY, awaits_confirmation,
     encode,
 };
 use skiff_resources::local_volume::{DRAIN_FINALIZER, NODE_LABEL};
@@ -111,20 +111,20 @@ fn stranded_key(caches: &Caches, volume: &PersistentVolume) -> Option<Key> {
 
 /// Whether another volume, or a directory that the cluster does not know, has had the claim's name of this
 /// volume.
-fn has_namesakes(caches: &Caches, volume: &PersistentVolume) -> bool {
+fn has_predecessors(caches: &Caches, volume: &PersistentVolume) -> bool {
     let Some(key) = matching::claim_key(volume) else {
         return false;
     };
     let claim = key.to_string();
-    let has_stray = |node: &Arc<Node>| {
+    let has_orphan = |node: &Arc<Node>| {
         record::inventory(node)
-            .filter_map(Stray::parse)
+            .filter_map(Orphan::parse)
             .any(|it| it.claim == claim)
     };
     let volumes = caches.volumes.all();
     let mut released = volumes.iter().filter(|other| matching::is_released(other));
     released.any(|other| matching::claim_key(other).as_ref() == Some(&key))
-        || caches.nodes.all().iter().any(has_stray)
+        || caches.nodes.all().iter().any(has_orphan)
 }
 
 fn claim_key(claim: &PersistentVolumeClaim) -> Option<Key> {
@@ -160,8 +160,8 @@ fn keys_with_inventories<'a>(caches: &Caches, nodes: impl Iterator<Item = &'a No
         .filter_map(|volume| volume_key(volume).or_else(|| stranded_key(caches, volume)))
         .collect();
     for node in nodes {
-        let strays = record::inventory(node).filter_map(Stray::parse);
-        keys.extend(strays.filter_map(|stray| Some(Key::new("", stray.claim.split_once('/')?.0))));
+        let orphans = record::inventory(node).filter_map(Orphan::parse);
+        keys.extend(orphans.filter_map(|orphan| Some(Key::new("", orphan.claim.split_once('/')?.0))));
         let named = record::inventory(node).filter_map(|name| caches.volumes.get("", name));
         keys.extend(named.map(|volume| Key::new("", namespace_of(&volume))));
     }
@@ -176,7 +176,7 @@ impl Controller {
         listen::related::<PersistentVolume>(caches, &queue, |caches, old, new| {
             // A new volume may have earlier ones of its claim's name.
             let created =
-                new.filter(|new| old.is_none() && record::is_ours(new) && has_namesakes(caches, new));
+                new.filter(|new| old.is_none() && record::is_ours(new) && has_predecessors(caches, new));
             let created = created.map(|new| Key::new("", namespace_of(new)));
             old.into_iter()
                 .chain(new)

@@ -76,11 +76,11 @@ impl Pass<'_> {
             .filter(|other| other.claim.is_none());
         let retained = retained.map(|other| (other.stored.name(), other.status.owner.as_str()));
         // The directories of a later volume are copies in the nodes' reports.
-        let strays = self.inventories.strays(claim.name()).iter();
-        let strays = strays
-            .filter(|(_, stray)| !record::is_disputed_by(&volume.stored, &volume.status, stray))
-            .map(|(node, stray)| (stray.namesake.volume.as_str(), node.as_str()));
-        let earlier = retained.chain(strays).map(|(name, node)| Relative::Volume {
+        let orphans = self.inventories.orphans(claim.name()).iter();
+        let orphans = orphans
+            .filter(|(_, orphan)| !record::is_disputed_by(&volume.stored, &volume.status, orphan))
+            .map(|(node, orphan)| (orphan.predecessor.volume.as_str(), node.as_str()));
+        let earlier = retained.chain(orphans).map(|(name, node)| Relative::Volume {
             name: name.into(),
             node: node.into(),
         });

@@ -12,7 +12,7 @@ use super::nodes::readiness;
 use crate::{
     machinery::{Caches, Object, Severity},
     storage::{
-        record::{self, COPIES_FINALIZER, Notes, Setback},
+        record::{self, COPIES_FINALIZER, FailedHandover, Notes},
         volume::matching,
     },
 };
@@ -203,7 +203,7 @@ impl Volume {
                 .setback
                 .as_ref()
                 .map_or(1, |setback| setback.count.saturating_add(1));
-            self.notes.setback = Some(Setback {
+            self.notes.setback = Some(FailedHandover {
                 count,
                 time: now,
                 node: ended.to,

@@ -274,8 +274,8 @@ async fn a_snapshot_neither_restores_nor_deletes_what_is_not_its_own() {
         PROVISIONER,
         volume_of(&cluster, NS, "data").unwrap().name(),
     );
-    let namesake = put_snapshot(&cluster, "late", "data", None).content_key().name;
-    put_claim(&cluster, NS, &namesake, None);
+    let taken_name = put_snapshot(&cluster, "late", "data", None).content_key().name;
+    put_claim(&cluster, NS, &taken_name, None);
     for (namespace, name, why) in [
         ("other", "monday", "not reserved"),
         ("other", "foreign", "another namespace"),
@@ -290,7 +290,7 @@ async fn a_snapshot_neither_restores_nor_deletes_what_is_not_its_own() {
         delete::<VolumeSnapshot>(&cluster, namespace, name).await;
     }
     assert_eq!(cluster.api.all::<VolumeSnapshot>().len(), 1);
-    for claim in ["data", &content, &namesake] {
+    for claim in ["data", &content, &taken_name] {
         assert!(is_kept(&cluster, volume_of(&cluster, NS, claim).unwrap().name()));
     }
 }
@@ -336,8 +336,8 @@ async fn an_error_names_its_cause_until_that_is_removed() {
 #[tokio::test(start_paused = true)]
 async fn the_status_promises_no_data_that_is_absent() {
     let (cluster, _, handle) = taken().await;
-    let namesake = put_snapshot(&cluster, "late", "data", None).content_key().name;
-    put_claim(&cluster, NS, &namesake, None);
+    let taken_name = put_snapshot(&cluster, "late", "data", None).content_key().name;
+    put_claim(&cluster, NS, &taken_name, None);
     annotate(
         &cluster,
         &handle,

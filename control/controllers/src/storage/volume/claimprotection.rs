@@ -48,7 +48,7 @@ impl Controller {
     }
 
     async fn reconcile(&self, key: Key) -> Outcome {
-        let pods = self.users.of(&self.client.caches, &key);
+        let pods = self.users.pods(&self.client.caches, &key);
         let Some(claim) = self.client.caches.claims.get_key(&key) else {
             return Ok(None);
         };

@@ -21,7 +21,7 @@ const UNUSED: &str = "Unused";
 const BINDING_TIME: Duration = Duration::from_secs(5);
 
 /// The pods that may use each claim, so that a reconcile need not decode all pods of the namespace. Listeners
-/// may run out of order, so only [`Self::of`] removes a pod, after a look at the cache.
+/// may run out of order, so only [`Self::pods`] removes a pod, after a look at the cache.
 #[derive(Default)]
 pub struct Users(Mutex<HashMap<Key, HashSet<Key>>>);
 
@@ -43,7 +43,7 @@ impl Users {
     }
 
     /// Returns the unfinished pods that name a claim, which need not exist, and forgets the others.
-    pub fn of(&self, caches: &Caches, claim: &Key) -> Vec<Arc<Pod>> {
+    pub fn pods(&self, caches: &Caches, claim: &Key) -> Vec<Arc<Pod>> {
         let mut users = self.0.lock();
         let known = users.remove(claim).into_iter().flatten();
         let mut found = Vec::from_iter(known.filter_map(|key| caches.pods.get_key(&key)));

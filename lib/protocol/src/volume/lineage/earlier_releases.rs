@@ -17,10 +17,10 @@ const LATER_OWNER: Id = Id(2);
 
 impl Lineage {
     /// Returns the lineage of a standby copy or backup that an earlier release took at `time`.
-    pub fn of_old_copy(time: Timestamp) -> Self {
+    pub fn for_old_copy(time: Timestamp) -> Self {
         let count = u64::try_from(time.as_millisecond()).unwrap_or(0);
         Self {
-            tenure: UNRECORDED,
+            incarnation: UNRECORDED,
             forgotten: 0,
             timelines: vec![Generation(UNRECORDED, count.min(END_OF_TIME))],
         }
@@ -28,28 +28,28 @@ impl Lineage {
 
     /// Returns the lineage of an earlier release's copy from a later epoch than the control plane knows. No
     /// volume continues it.
-    pub fn of_old_copy_from_later_owner(time: Timestamp) -> Self {
-        Self::of_old_copy(time).branched(LATER_OWNER)
+    pub fn for_old_copy_from_later_owner(time: Timestamp) -> Self {
+        Self::for_old_copy(time).branched(LATER_OWNER)
     }
 
     /// Returns the lineage of an owner's volume that only earlier releases have used. It continues all their
     /// copies.
-    pub fn of_old_volume() -> Self {
-        Self::of_old_copy(Timestamp::MAX)
+    pub fn for_old_volume() -> Self {
+        Self::for_old_copy(Timestamp::MAX)
     }
 
     /// Returns the lineage of an earlier release's directory that is neither a complete copy nor the owner's
     /// volume. The directory had the data of `time`, and may have changed since.
-    pub fn of_old_directory(time: Timestamp) -> Self {
-        Self::of_old_copy(time).branched(UNVERIFIED)
+    pub fn for_old_directory(time: Timestamp) -> Self {
+        Self::for_old_copy(time).branched(UNVERIFIED)
     }
 
-    /// Whether this is the result of [`Self::of_old_directory`].
+    /// Whether this is the result of [`Self::for_old_directory`].
     pub fn is_unverified(&self) -> bool {
         self.head().0 == UNVERIFIED
     }
 
-    /// Whether this is the result of [`Self::of_old_copy`], of which only the time is known.
+    /// Whether this is the result of [`Self::for_old_copy`], of which only the time is known.
     pub fn is_unrecorded(&self) -> bool {
         self.head().0 == UNRECORDED
     }

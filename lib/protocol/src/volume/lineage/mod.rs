@@ -28,14 +28,14 @@ const END_OF_TIME: u64 = (1 << 44) - 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation(pub Id, pub u64);
 
-/// The history of one copy. It is written as `TENURE FORGOTTEN TIMELINE:COUNT…`, with the oldest timeline
+/// The history of one copy. It is written as `INCARNATION FORGOTTEN TIMELINE:COUNT…`, with the oldest timeline
 /// first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Lineage {
-    /// Identifies the directory that pods last wrote to. The tenure is new whenever a copy becomes the
+    /// Identifies the directory that pods last wrote to. The incarnation is new whenever a copy becomes the
     /// volume.
-    pub tenure: Id,
+    pub incarnation: Id,
     /// The number of earlier timelines that have been dropped from the list.
     forgotten: u64,
     /// The last generation that the content has on each timeline. There is at least one.
@@ -51,7 +51,7 @@ impl Lineage {
     /// Returns the lineage of content that continues nothing. `id` must be new.
     pub fn new(id: Id) -> Self {
         Self {
-            tenure: id,
+            incarnation: id,
             forgotten: 0,
             timelines: vec![Generation(id, 1)],
         }
@@ -59,7 +59,7 @@ impl Lineage {
 
     /// Assembles a lineage from the results of [`Self::timelines`].
     pub fn from_parts(
-        tenure: Id,
+        incarnation: Id,
         forgotten: u64,
         timelines: Vec<Generation>,
     ) -> Result<Self, InvalidLineage> {
@@ -71,7 +71,7 @@ impl Lineage {
             return Err(InvalidLineage);
         }
         Ok(Self {
-            tenure,
+            incarnation,
             forgotten,
             timelines,
         })
@@ -127,9 +127,12 @@ impl Lineage {
         (copy, volume)
     }
 
-    /// Returns the same history in a directory of the tenure `id`.
-    pub fn with_tenure(self, id: Id) -> Self {
-        Self { tenure: id, ..self }
+    /// Returns the same history in a directory of the incarnation `id`.
+    pub fn with_incarnation(self, id: Id) -> Self {
+        Self {
+            incarnation: id,
+            ..self
+        }
     }
 
     fn branched(mut self, id: Id) -> Self {
@@ -144,7 +147,7 @@ impl Lineage {
 
 impl fmt::Display for Lineage {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} {}", self.tenure, self.forgotten)?;
+        write!(out, "{} {}", self.incarnation, self.forgotten)?;
         self.timelines
             .iter()
             .try_for_each(|Generation(id, count)| write!(out, " {id}:{count}"))
@@ -157,16 +160,16 @@ impl FromStr for Lineage {
     fn from_str(text: &str) -> Result<Self, InvalidLineage> {
         let parse = || {
             let mut words = text.split(' ');
-            let tenure = words.next()?.parse().ok()?;
+            let incarnation = words.next()?.parse().ok()?;
             let forgotten = words.next()?.parse().ok()?;
             let timelines = words.take(MAX_TIMELINES + 1).map(|word| {
                 let (id, count) = word.split_once(':')?;
                 Some(Generation(id.parse().ok()?, count.parse().ok()?))
             });
-            Some((tenure, forgotten, timelines.collect::<Option<_>>()?))
+            Some((incarnation, forgotten, timelines.collect::<Option<_>>()?))
         };
-        let (tenure, forgotten, timelines) = parse().ok_or(InvalidLineage)?;
-        Self::from_parts(tenure, forgotten, timelines)
+        let (incarnation, forgotten, timelines) = parse().ok_or(InvalidLineage)?;
+        Self::from_parts(incarnation, forgotten, timelines)
     }
 }
 
@@ -227,7 +230,9 @@ mod tests {
 
     #[test]
     fn the_text_form_does_not_change_and_is_bounded() {
-        let lineage = Lineage::of_old_volume().next(None, Id(0xab)).with_tenure(Id(7));
+        let lineage = Lineage::for_old_volume()
+            .next(None, Id(0xab))
+            .with_incarnation(Id(7));
         assert_eq!(
             lineage.to_string(),
             "0000000000000007 0 0000000000000000:17592186044415 00000000000000ab:1"

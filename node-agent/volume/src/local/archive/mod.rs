@@ -58,7 +58,7 @@ impl Warnings {
 
 /// The result of writing an archive.
 #[derive(Debug)]
-pub struct Written {
+pub struct ArchiveSummary {
     /// The warnings about files, those about lost data first.
     pub warnings: Vec<String>,
     /// Whether the archive has the content and the extended attributes of every file.

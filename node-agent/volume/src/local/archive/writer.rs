@@ -28,7 +28,7 @@ use skiff_mirror::{
 use skiff_protocol::volume::Id;
 use tar::{EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
 
-use super::{BLOCK, MAX_EXTENTS, Warnings, Written, pax};
+use super::{ArchiveSummary, BLOCK, MAX_EXTENTS, Warnings, pax};
 use crate::walk::{Entry, at, walk};
 
 /// The longest path of a directory in an archive, which leaves room for a slash and any name.
@@ -74,7 +74,7 @@ struct Writer<W> {
 }
 
 /// Writes the entries of `dir` without the end marker. The first entry gets `comment`.
-pub fn write(dir: &Path, comment: Option<&[u8]>, out: impl Write) -> io::Result<Written> {
+pub fn write(dir: &Path, comment: Option<&[u8]>, out: impl Write) -> io::Result<ArchiveSummary> {
     let root = Entry::root(dir)?;
     let mut writer = Writer {
         out,
@@ -107,7 +107,7 @@ pub fn write(dir: &Path, comment: Option<&[u8]>, out: impl Write) -> io::Result<
         writer.append(&root, &root_name, Some(pax::INCOMPLETE))?;
     }
     writer.out.flush()?;
-    Ok(Written {
+    Ok(ArchiveSummary {
         warnings: [writer.losses.into_lines(), writer.warnings.into_lines()].concat(),
         is_complete,
     })

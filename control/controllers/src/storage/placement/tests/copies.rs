@@ -174,8 +174,8 @@ async fn a_node_with_a_later_volume_of_the_claim_becomes_a_member_and_an_earlier
     world.annotate_volume("a", SUCCESSION, "invalid");
     world.run(1).await;
     let own = world.status("a").succession.unwrap();
-    let stray = |name: &str, revision| format!("{name}/default/a/{}", Succession { revision, ..own });
-    world.annotate::<Node>("n2", INVENTORY, &stray("pvc-earlier", own.revision - 1));
+    let orphan = |name: &str, revision| format!("{name}/default/a/{}", Succession { revision, ..own });
+    world.annotate::<Node>("n2", INVENTORY, &orphan("pvc-earlier", own.revision - 1));
     world.run(1).await;
     let earlier = Relative::Volume {
         name: "pvc-earlier".into(),
@@ -183,7 +183,7 @@ async fn a_node_with_a_later_volume_of_the_claim_becomes_a_member_and_an_earlier
     };
     assert_eq!(shown(&world, "a").unwrap().relatives, [earlier]);
     assert!(!record::is_placed(&world.volume("a").unwrap()));
-    world.annotate::<Node>("n3", INVENTORY, &stray("pvc-later", own.revision + 1));
+    world.annotate::<Node>("n3", INVENTORY, &orphan("pvc-later", own.revision + 1));
     world.run(1).await;
     assert_eq!(world.status("a").placement.holders, ["n3"]);
 }
@@ -202,21 +202,21 @@ async fn a_new_claim_waits_for_the_node_that_has_its_name_from_a_gap() {
     api.change::<Namespace>("", "kube-system", |namespace| {
         namespace["metadata"]["annotations"] = json!({RESTORES: restores});
     });
-    let ownership = Ownership::of_volume(world.volume("a").unwrap().annotations());
+    let ownership = Ownership::from_annotations(world.volume("a").unwrap().annotations());
     let uid = ownership.unwrap().adoption.uid;
-    let stray = |claim: &str, revision: u64, uid: &str| {
+    let orphan = |claim: &str, revision: u64, uid: &str| {
         format!(
             "pvc-{claim}/default/{claim}/{}/{uid}",
             Succession { revision, ..own }
         )
     };
-    let strays = [
-        stray("forgotten", 2, &uid),
-        stray("deleted", 1, &uid),
-        stray("snapshot", 2, &uid),
-        stray("foreign", 2, "other"),
+    let orphans = [
+        orphan("forgotten", 2, &uid),
+        orphan("deleted", 1, &uid),
+        orphan("snapshot", 2, &uid),
+        orphan("foreign", 2, "other"),
     ];
-    world.annotate::<Node>("n2", INVENTORY, &strays.join(" "));
+    world.annotate::<Node>("n2", INVENTORY, &orphans.join(" "));
     world.run(1).await;
     for claim in ["forgotten", "deleted", "foreign"] {
         world.add_claim(claim, json!({SELECTED_NODE: "n1"}), None);

@@ -29,7 +29,7 @@ use crate::{
 const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 
 /// The state that a claim's next step depends on.
-pub struct Observed<'a> {
+pub struct ClaimState<'a> {
     pub claim: &'a PersistentVolumeClaim,
     /// The volume that the claim names, if it exists. All volumes if the claim names none.
     pub volumes: &'a [Arc<PersistentVolume>],
@@ -68,7 +68,7 @@ impl From<Event> for Plan {
 }
 
 /// Plans the next step.
-pub fn plan(observed: &Observed<'_>) -> Plan {
+pub fn plan(observed: &ClaimState<'_>) -> Plan {
     let claim = observed.claim;
     let was_bound = claim.annotations().contains_key(BIND_COMPLETED);
     match (volume_name(claim), observed.volumes.first()) {
@@ -108,7 +108,7 @@ pub fn plan(observed: &Observed<'_>) -> Plan {
 }
 
 /// Finds or requests a volume for a claim that names none.
-fn find_volume(observed: &Observed<'_>) -> Plan {
+fn find_volume(observed: &ClaimState<'_>) -> Plan {
     let claim = observed.claim;
     if let Some(volume) = matching::reserved_match(claim, observed.volumes) {
         return bind(claim, volume);
@@ -178,7 +178,7 @@ fn assign_default_class(claim: &PersistentVolumeClaim, classes: &[Arc<StorageCla
 }
 
 /// Asks a provisioner for a volume.
-fn provision(observed: &Observed<'_>, provisioner: &str) -> Plan {
+fn provision(observed: &ClaimState<'_>, provisioner: &str) -> Plan {
     let claim = observed.claim;
     // The prefix is reserved for in-tree plugins, of which there are none here, and for
     // `kubernetes.io/no-provisioner`.

@@ -122,7 +122,7 @@ impl Controller {
             users.map(|pod| pod.name().to_owned()).collect()
         };
         let class = matching::class_named(caches, matching::claim_class(&claim));
-        let plan = claim::plan(&claim::Observed {
+        let plan = claim::plan(&claim::ClaimState {
             claim: &claim,
             volumes: &volumes,
             classes: &caches.storage_classes.all(),

@@ -59,7 +59,7 @@ impl Results {
 pub(crate) fn shorten(report: &mut Report, status: &Status) {
     let Some(copies) = &mut report.copies else { return };
     copies.sort_by_cached_key(|copy| {
-        let candidate = Candidate::of("", copy, status).filter(|copy| copy.kind >= CopyKind::Aside);
+        let candidate = Candidate::new("", copy, status).filter(|copy| copy.kind >= CopyKind::Aside);
         candidate.map(|copy| (copy.is_given_up, Reverse(copy.lineage.depth())))
     });
     report.unknown.truncate(MAX_UNKNOWN);

@@ -30,12 +30,12 @@ struct Entry {
 }
 
 #[derive(Default)]
-pub(crate) struct Timetable {
+pub(crate) struct JobSchedule {
     entries: Vec<Entry>,
     settings: Settings,
 }
 
-impl Timetable {
+impl JobSchedule {
     /// Sets the wanted jobs. A new one is due at once, and all are after a change of the settings.
     pub fn set(&mut self, jobs: Vec<Job>, settings: &Settings, now: Instant) {
         let mut known = std::mem::take(&mut self.entries);
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn a_new_move_goes_first_but_a_failing_one_starves_no_backup() {
-        let mut table = Timetable::default();
+        let mut table = JobSchedule::default();
         let now = Instant::now();
         let copy = Job::Precopy(Id(1), "b".into());
         let backup = Job::Backup(Id(2));
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn retries_do_not_keep_pods_paused_or_stopped() {
-        let mut table = Timetable::default();
+        let mut table = JobSchedule::default();
         let now = Instant::now();
         let standby = Job::Standby(Id(1), "b".into());
         table.set(vec![standby.clone()], &Settings::default(), now);
