@@ -150,6 +150,7 @@ pub async fn repositories(subject: Subject<'_>) -> Result<Vec<String>, Error> {
 ///
 /// # Errors
 /// Fails if the repository cannot be read. Before a backup, also fails if that would have to wait for a lock.
+#[tracing::instrument(name = "backup_inspection", skip_all, fields(repository = ?inspected))]
 pub async fn inspect(subject: Subject<'_>, inspected: InspectionTarget) -> Result<Backups, Error> {
     let (contact_timeout, listing_timeout) = match inspected {
         InspectionTarget::Named(_) => (CONTACT_TIMEOUT, LISTING_TIMEOUT),
@@ -163,7 +164,6 @@ pub async fn inspect(subject: Subject<'_>, inspected: InspectionTarget) -> Resul
     let recorded = timeout(CONTACT_TIMEOUT, worker.result::<()>(&|_, _| ())).await;
     if let Err(error) = recorded.unwrap_or(Err(Error::Silent)) {
         tracing::warn!(
-            volume = subject.volume,
             error = skiff_support::chain(&error),
             "cannot record in the repository which backups were given up"
         );
@@ -174,6 +174,7 @@ pub async fn inspect(subject: Subject<'_>, inspected: InspectionTarget) -> Resul
 /// Backs up `tree`, which must not change meanwhile, as a state of a volume. Then expires the backups that
 /// this one continues, as the volume's settings say; if that fails, the claim only gets an event. `rate` is
 /// in bytes per second.
+#[tracing::instrument(name = "backup", skip_all)]
 pub async fn back_up(
     subject: Subject<'_>,
     tree: &Path,
@@ -213,6 +214,7 @@ pub async fn back_up(
 /// Creates the directory `into` from a backup, or completes it if an earlier attempt has begun the same
 /// backup. The caller syncs the directory, or removes its parent. `progress` gets the bytes so far, and the
 /// total.
+#[tracing::instrument(name = "backup_restore", skip_all, fields(?backup))]
 pub async fn restore(
     subject: Subject<'_>,
     backup: Selection,

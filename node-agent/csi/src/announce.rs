@@ -58,6 +58,7 @@ fn parse_ids(text: &str) -> Result<Map, Error> {
 }
 
 /// Announces all drivers after a deregistration, a failed write, or the recreation of the Node.
+#[tracing::instrument(name = "csi_announcer", skip_all)]
 pub(crate) async fn keep(context: Arc<Context>) {
     let mut own = context.node.object.subscribe();
     let mut backoff = retry::backoff(Duration::from_secs(30));

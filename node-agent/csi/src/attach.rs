@@ -29,6 +29,7 @@ fn status(node: &Option<Arc<Node>>) -> Option<&NodeStatus> {
 }
 
 /// Keeps the Node's `volumesInUse` equal to [`Context::in_use`].
+#[tracing::instrument(name = "csi_volumes_in_use", skip_all)]
 pub(crate) async fn report_in_use(context: Arc<Context>) {
     let mut own = context.node.object.subscribe();
     let mut in_use = context.in_use.subscribe();

@@ -6,7 +6,7 @@ use serde_json::Value;
 use skiff_support::chain;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
-use tracing::{Instrument as _, debug};
+use tracing::{Instrument as _, debug, info_span};
 
 use crate::{
     attach,
@@ -53,7 +53,8 @@ impl Follower {
             request: Arc::clone(request),
             is_republish_due: origin == Origin::Adopted,
         };
-        AbortOnDropHandle::new(tokio::spawn(follower.run().in_current_span()))
+        let span = info_span!("csi_follower", handle = request.source.volume_handle);
+        AbortOnDropHandle::new(tokio::spawn(follower.run().instrument(span)))
     }
 
     async fn run(mut self) {
@@ -74,11 +75,7 @@ impl Follower {
                             .await?
                     }
                     Err(error) => {
-                        debug!(
-                            volume = self.volume.name,
-                            error = chain(error),
-                            "failed to update a volume"
-                        );
+                        debug!(error = chain(error), "failed to update a volume");
                         self.context.back_off(failures).await;
                     }
                 }
@@ -109,11 +106,7 @@ impl Follower {
         let refusal = expanded.as_ref().err().filter(|error| error.code().is_some());
         self.report(refusal, "VolumeResizeFailed", "NodeExpandVolume");
         if let Err(error) = self.measure(&operation).await {
-            debug!(
-                volume = self.volume.name,
-                error = chain(&error),
-                "failed to measure a volume"
-            );
+            debug!(error = chain(&error), "failed to measure a volume");
         }
         republished.and(expanded)
     }

@@ -87,6 +87,7 @@ impl Csi {
     /// # Errors
     /// Returns the first error, after trying all volumes. Never fails after [`Self::begin_shutdown`], because
     /// the next agent does the rest.
+    #[tracing::instrument(name = "csi_release", skip_all, fields(pod_uid = pod_uid))]
     pub async fn release(&self, pod_uid: &str) -> Result<(), Error> {
         let released = Box::pin(release::release(&self.0, pod_uid));
         match self.0.until_shutdown(released).await {

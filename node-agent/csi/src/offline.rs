@@ -48,6 +48,7 @@ pub async fn release(data_dir: &Path, stopped: &BTreeSet<String>) {
             record.unstage(&client).await
         });
         if let Err(error) = released.await.unwrap_or(Err(Error::Shutdown)) {
+            let _span = tracing::info_span!("csi_release", record.driver, record.handle).entered();
             error.log("leaving a CSI volume to the next start");
         }
     };

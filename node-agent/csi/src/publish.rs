@@ -17,6 +17,7 @@ use crate::{
 };
 
 /// See [`crate::Csi::publish`].
+#[tracing::instrument(name = "csi_publish", skip_all, fields(driver = request.source.driver, volume = request.target.name))]
 pub(crate) async fn publish(
     context: &Arc<Context>,
     request: Arc<Request>,

@@ -60,6 +60,7 @@ async fn leave(context: &Arc<Context>, volume: Arc<Volume>, pod: &str) -> Result
 }
 
 /// Unstages and forgets a volume. Retries until that succeeds, or a pod uses the volume.
+#[tracing::instrument(name = "csi_unstage", skip_all, fields(volume = volume.name))]
 pub(crate) async fn retire(context: Arc<Context>, volume: Arc<Volume>) {
     let mut state = volume.state.lock().await;
     state.retirements += 1;

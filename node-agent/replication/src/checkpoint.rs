@@ -11,14 +11,13 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use skiff_mirror::{Control, Pass, Replica};
 use skiff_protocol::volume::{Placement, Seal, encode};
-use skiff_volume::local::{Label, VolumePin};
+use skiff_volume::{
+    local::{Label, VolumePin},
+    unblock,
+};
 use tokio::time::timeout;
 
-use crate::{
-    context::{Context, unblock},
-    error::Error,
-    results::Results,
-};
+use crate::{context::Context, error::Error, results::Results};
 
 /// Decides how many passes run before the writers stop: until one is short, or no longer much shorter than
 /// the last.

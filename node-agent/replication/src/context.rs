@@ -14,8 +14,7 @@ use skiff_node_client::NodeContext;
 use skiff_pod::Pods;
 use skiff_protocol::names::local_volume::NODE_LABEL;
 use skiff_protocol::volume::{Id, Lineage, Status, TRANSFER_RATE};
-use skiff_tasks::offload::Lane;
-use skiff_volume::{Volumes, local::Store};
+use skiff_volume::{Volumes, local::Store, unblock};
 use tokio::{
     sync::{OwnedMutexGuard, watch},
     time::Instant,
@@ -154,12 +153,6 @@ pub(crate) fn configured_rate(node: &NodeContext) -> Result<Option<u64>, Error> 
         Some(rate @ (0 | MIN_RATE..)) => Ok(Some(rate.unsigned_abs())),
         _ => Err(Error::Rate),
     }
-}
-
-/// Runs file operations on a blocking thread, in the caller's span.
-pub(crate) async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let span = tracing::Span::current();
-    Lane::default().run(move || span.in_scope(work)).await
 }
 
 /// Cancels a copy's threads when their task is dropped.

@@ -13,6 +13,7 @@ use skiff_volume_plan::{
 };
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument as _;
 
 use crate::{
     context::Context,
@@ -80,7 +81,10 @@ impl Inspector {
             view.status.clone(),
             namespace.into(),
         );
-        self.running = Some((occasion, AbortOnDropHandle::new(tokio::spawn(inspection))));
+        self.running = Some((
+            occasion,
+            AbortOnDropHandle::new(tokio::spawn(inspection.in_current_span())),
+        ));
     }
 
     pub fn is_running(&self) -> bool {
@@ -134,7 +138,7 @@ async fn inspect_all(context: Arc<Context>, name: String, status: Status, namesp
     loop {
         match try_inspect_all(&context, subject, &namespace).await {
             Ok(backups) => return backups,
-            Err(error) => tracing::debug!(volume = name, error = chain(&error), "inspect the repositories"),
+            Err(error) => tracing::debug!(error = chain(&error), "inspect the repositories"),
         }
         sleep(RETRY_PERIOD).await;
     }

@@ -30,11 +30,14 @@ use skiff_protocol::names::local_volume::{CREATED, NODE_LABEL};
 use skiff_protocol::volume::{INVENTORY, MEMBER_PREFIX, NODE_LINEAGE};
 use skiff_support::Backoff;
 use skiff_support::chain;
-use skiff_volume::local::{Presence, StoreError};
+use skiff_volume::{
+    local::{Presence, StoreError},
+    unblock,
+};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    context::{API_TIMEOUT, Context, unblock},
+    context::{API_TIMEOUT, Context},
     error::Error,
 };
 

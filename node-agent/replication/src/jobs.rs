@@ -8,14 +8,17 @@ use kube::ResourceExt as _;
 use parking_lot::Mutex;
 use skiff_mirror::{Control, Replica};
 use skiff_protocol::volume::{Backup, Content, Id, Installed, Origin, Quiesce, Seal, Status, Verification};
-use skiff_volume::local::{Label, Staging, VolumePin};
+use skiff_volume::{
+    local::{Label, Staging, VolumePin},
+    unblock,
+};
 use skiff_volume_backup::{RestoredBackup, Selection, Subject};
 use skiff_volume_plan::node::Job;
 use tracing::info;
 
 use crate::{
     checkpoint::{Capture, Capturer, Convergence},
-    context::{self, CancelOnDrop, Context, unblock},
+    context::{self, CancelOnDrop, Context},
     disk::{checkpoint_dir, log_failed_removal},
     error::Error,
     inspection,

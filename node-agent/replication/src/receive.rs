@@ -9,12 +9,15 @@ use skiff_mirror::Replica;
 use skiff_protocol::volume::encode;
 use skiff_streaming::transfer::{Body, Caller, Handler, empty, json_response};
 use skiff_support::chain;
-use skiff_volume::local::{CopyKind, Info};
+use skiff_volume::{
+    local::{CopyKind, Info},
+    unblock,
+};
 use skiff_volume_plan::node::{Acceptance, View};
 use tracing::{Instrument as _, debug, info_span};
 
 use crate::{
-    context::{CancelOnDrop, Context, unblock},
+    context::{CancelOnDrop, Context},
     disk::Copies,
     error::Error,
     offer::{self, Offer},

@@ -8,11 +8,12 @@ use hyper::body::Incoming;
 use skiff_mirror::{Control, Pass, Summary};
 use skiff_protocol::volume::encode;
 use skiff_streaming::transfer::Body;
+use skiff_volume::unblock;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    context::{Context, unblock},
+    context::Context,
     error::Error,
     offer::{self, Offer},
     stream::{Reader, Writer},

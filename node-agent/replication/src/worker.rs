@@ -17,7 +17,7 @@ use skiff_protocol::{
 };
 use skiff_streaming::transfer;
 use skiff_support::chain;
-use skiff_volume::local::StoreError;
+use skiff_volume::{local::StoreError, unblock};
 use skiff_volume_plan::node::{Change, Disk, Job, View, unreadable_report};
 use tokio::{
     sync::watch,
@@ -27,7 +27,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument as _, debug, info, info_span, warn};
 
 use crate::{
-    context::{API_TIMEOUT, Context, unblock},
+    context::{API_TIMEOUT, Context},
     disk::Copies,
     error::{Error, shortened},
     inspection::Inspector,
@@ -76,6 +76,7 @@ struct Worker {
 }
 
 /// Runs a volume's worker until this node is no longer a member.
+#[tracing::instrument(name = "volume_worker", skip_all, fields(volume = name))]
 pub(crate) async fn run(context: Arc<Context>, name: String, mut is_member: watch::Receiver<bool>) {
     let mut worker = Worker {
         context: Arc::clone(&context),
@@ -103,9 +104,9 @@ pub(crate) async fn run(context: Arc<Context>, name: String, mut is_member: watc
         let next = worker.round(slot.take()).await.unwrap_or_else(|error| {
             match error {
                 Error::Api(_) | Error::Timeout(_) => {
-                    debug!(volume = name, error = chain(&error), "follow a volume")
+                    debug!(error = chain(&error), "follow a volume")
                 }
-                _ => warn!(volume = name, error = chain(&error), "cannot follow a volume"),
+                _ => warn!(error = chain(&error), "cannot follow a volume"),
             }
             Instant::now() + RETRY_PERIOD
         });
@@ -320,7 +321,7 @@ impl Worker {
     }
 
     fn announce(&self, object: &PersistentVolume, change: Change, aside: Option<String>) {
-        info!(volume = self.name, ?change, aside, "changed a volume's copies");
+        info!(?change, aside, "changed a volume's copies");
         let node = &self.context.node;
         let (reason, text) = match (change, aside) {
             (_, Some(name)) => (
@@ -375,7 +376,7 @@ impl Worker {
                 self.wanted.push((kind, namespace.clone()));
                 continue;
             };
-            let span = info_span!("volume_job", volume = self.name, ?job);
+            let span = info_span!("volume_job", ?job);
             let attempt = Arc::new(Attempt {
                 context: Arc::clone(&self.context),
                 object: object.clone(),
@@ -426,12 +427,7 @@ impl Worker {
         let (task, id) = attempt.job.task();
         let failure = outcome.as_ref().err().map(|error| error.failure(id));
         if let Some(failure) = &failure {
-            warn!(
-                volume = self.name,
-                ?task,
-                error = failure.message,
-                "a volume's job failed"
-            );
+            warn!(?task, error = failure.message, "a volume's job failed");
         }
         self.schedule.finish(
             &attempt.job,
@@ -485,20 +481,17 @@ impl Worker {
                     time: None,
                     lineage: None,
                 };
-                let task = tokio::spawn(async move {
+                let reminder = async move {
                     let mut backoff = skiff_support::Backoff::new(RETRY_PERIOD, IDLE_PERIOD);
                     loop {
                         sleep(backoff.next_delay()).await;
                         // The offer is meant to be refused.
                         if let Err(error) = send::offer(&context, &to, &offer, transfer::empty()).await {
-                            debug!(
-                                volume = offer.volume,
-                                error = chain(&error),
-                                "remind a node of its retired copy"
-                            );
+                            debug!(error = chain(&error), "remind a node of its retired copy");
                         }
                     }
-                });
+                };
+                let task = tokio::spawn(reminder.instrument(info_span!("reminder", node = retired.node)));
                 self.reminders.push((retired.id, AbortOnDropHandle::new(task)));
             }
         }

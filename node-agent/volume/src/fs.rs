@@ -20,7 +20,7 @@ use skiff_sys::{
     mount::{MountAttr, mount_setattr},
     mount_point::is_mount_point,
 };
-use skiff_tasks::offload::blocking;
+use skiff_tasks::offload::Lane;
 use tracing::debug;
 
 use crate::walk;
@@ -75,11 +75,10 @@ pub fn unmount(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Runs file operations on a blocking thread.
-pub(crate) async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    blocking(move || Ok(work()))
-        .await
-        .expect("a volume operation panicked")
+/// Runs file operations on a blocking thread, in the caller's span.
+pub async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let span = tracing::Span::current();
+    Lane::default().run(move || span.in_scope(work)).await
 }
 
 /// Mounts a tmpfs unless there is one already.

@@ -67,7 +67,7 @@ pub use self::{
     context::Config,
     csi::check_csi_mounts,
     error::Error,
-    fs::{entries, unmount},
+    fs::{entries, unblock, unmount},
     hostpath::{closed_folder, path_word},
     ids::{HostIds, IdError, IdRanges},
     mounted::{BindError, HostFile, Mounted, binds},

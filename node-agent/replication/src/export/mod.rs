@@ -23,7 +23,10 @@ use skiff_protocol::volume::{
 };
 use skiff_support::{Backoff, absence};
 use skiff_sys::tree;
-use skiff_volume::local::{Export, Owner, Store, StoreError, VolumePin};
+use skiff_volume::{
+    local::{Export, Owner, Store, StoreError, VolumePin},
+    unblock,
+};
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -32,7 +35,7 @@ use tracing::{Instrument as _, info_span};
 
 use crate::{
     checkpoint::{Capture, Capturer},
-    context::{CancelOnDrop, Context, unblock},
+    context::{CancelOnDrop, Context},
     disk::log_failed_removal,
     error::{Error, shortened},
     stream::Pacer,

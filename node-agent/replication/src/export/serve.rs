@@ -17,6 +17,7 @@ use hyper::body::{Frame, Incoming};
 use skiff_protocol::volume::export::ARCHIVE;
 use skiff_streaming::transfer::{Body, Caller, Handler, json_response};
 use skiff_support::{absence::if_present, chain};
+use skiff_volume::unblock;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::{UnixListener, UnixStream},
@@ -24,11 +25,7 @@ use tokio::{
 use tracing::{debug, warn};
 
 use super::{remove_leftovers, start};
-use crate::{
-    context::{Context, unblock},
-    disk::log_failed_removal,
-    stream::Pacer,
-};
+use crate::{context::Context, disk::log_failed_removal, stream::Pacer};
 
 const MAX_REQUEST_BYTES: u64 = 256;
 const ACCEPT_RETRY: Duration = Duration::from_secs(1);
@@ -63,13 +60,14 @@ impl Handler for Exports {
 }
 
 /// Serves the commands on this machine, and removes what an earlier agent has left.
+#[tracing::instrument(name = "export_listener", skip_all, fields(?socket))]
 pub(crate) async fn listen(context: Arc<Context>, socket: PathBuf) {
     let store = context.store.clone();
     tokio::spawn(async move { log_failed_removal(unblock(move || remove_leftovers(&store)).await) });
     let (listener, user) = match bind(&socket) {
         Ok(bound) => bound,
         Err(error) => {
-            warn!(?socket, %error, "cannot listen, so no volume in use can be exported here");
+            warn!( %error, "cannot listen, so no volume in use can be exported here");
             return;
         }
     };

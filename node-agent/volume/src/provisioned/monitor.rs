@@ -105,6 +105,7 @@ fn differs(old: &PersistentVolume, new: &PersistentVolume) -> bool {
             != (&new.spec, &new.status, new.annotations().get(CREATED))
 }
 
+#[tracing::instrument(name = "volume_monitor", skip_all, fields(volume = updates.borrow().name_any()))]
 async fn follow(context: Arc<Context>, mut updates: watch::Receiver<PersistentVolume>) {
     let store = context.store();
     let name = updates.borrow().name_any();
@@ -163,16 +164,12 @@ async fn try_record(context: &Context, volume: &PersistentVolume) -> bool {
         Ok(is_recorded) => return is_recorded,
         Err(error) => error,
     };
-    let name = volume.name_any();
     let message = chain(&error);
     match error {
         // A conflict is followed by a newer object.
-        Error::Api(_) => debug!(volume = name, error = message, "record a volume's binding"),
+        Error::Api(_) => debug!(error = message, "record a volume's binding"),
         Error::Store(StoreError::RolledBack(_)) => {
-            warn!(
-                volume = name,
-                "a PersistentVolume is older than its volume; the data is kept"
-            );
+            warn!("a PersistentVolume is older than its volume; the data is kept");
             context.node.events.record(
                 volume.object_ref(&()),
                 Severity::Warning,
@@ -181,11 +178,7 @@ async fn try_record(context: &Context, volume: &PersistentVolume) -> bool {
             );
             return true;
         }
-        _ => warn!(
-            volume = name,
-            error = message,
-            "failed to update a volume's description"
-        ),
+        _ => warn!(error = message, "failed to update a volume's description"),
     }
     false
 }
@@ -264,7 +257,7 @@ async fn reclaim(context: &Context, volume: &PersistentVolume) -> Result<(), Err
         let name = live.name_any();
         let binding = Binding::from_volume(&live);
         unblock(move || store.reclaim(&name, &home, binding)).await?;
-        info!(volume = live.name_any(), "deleted the data of a released volume");
+        info!("deleted the data of a released volume");
     }
     let others: Vec<_> = live
         .finalizers()
@@ -276,17 +269,16 @@ async fn reclaim(context: &Context, volume: &PersistentVolume) -> Result<(), Err
 }
 
 fn report_failed_delete(context: &Context, volume: &PersistentVolume, error: &Error) {
-    let name = volume.name_any();
     let message = chain(error);
     // Conflicts with the controllers and a pod that is still stopping are routine.
     if matches!(
         error,
         Error::Api(_) | Error::Store(StoreError::InUse(_) | StoreError::Copying(_))
     ) {
-        debug!(volume = name, error = message, "delete a volume");
+        debug!(error = message, "delete a volume");
         return;
     }
-    warn!(volume = name, error = message, "failed to delete a volume");
+    warn!(error = message, "failed to delete a volume");
     context.node.events.record(
         volume.object_ref(&()),
         Severity::Warning,
@@ -323,7 +315,7 @@ async fn measure(context: &Context, volume: &PersistentVolume) -> Duration {
         Sample::take(&found, &reference, capacity.unwrap_or(u64::MAX)).map(Some)
     });
     let sample = sample.await.unwrap_or_else(|error| {
-        warn!(volume = name, error = chain(&error), "failed to measure a volume");
+        warn!(error = chain(&error), "failed to measure a volume");
         None
     });
     if sample.as_ref().is_some_and(Sample::is_over_capacity) {
