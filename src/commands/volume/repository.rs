@@ -6,6 +6,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 use http::Method;
 use serde_json::{Value, json};
 use skiff_backup_repository::{Definition, SECRET_NAMESPACE, SECRET_PREFIX, key};
+use skiff_formats::{json, text_file};
+use skiff_support::remedy;
 
 use super::connection::{Connection, code};
 use crate::{
@@ -13,9 +15,6 @@ use crate::{
     backup::read_s3_credentials,
     output::{aligned, confirm_change, printable, say},
 };
-use skiff_formats::json;
-use skiff_formats::text_file;
-use skiff_support::remedy;
 
 const MAX_FILE_BYTES: u64 = 512 << 10;
 

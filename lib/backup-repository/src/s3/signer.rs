@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rusty_s3::Method;
 
-use super::Credentials;
+use super::{Credentials, Url};
 use crate::{Error, Operation};
 
 /// The validity of a signature. It leaves room for a difference between the clocks of the signer and S3.

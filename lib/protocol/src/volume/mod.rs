@@ -21,8 +21,8 @@
 //!   *abandoned* them. A volume with conflicts is *disputed*, and its pods wait.
 //! - A [`Predecessor`] is another volume that has had the claim's name. After a restore of the cluster, its
 //!   [`Succession`] can be *later* than that of the claim's present volume.
-//! - A [`Gap`] is a stretch of the cluster's history that a restore has undone. A predecessor from a gap counts
-//!   as a later one.
+//! - A [`Gap`] is a stretch of the cluster's history that a restore has undone. A predecessor from a gap
+//!   counts as a later one.
 //! - A *retired* copy is one that its node must dispose of. A copy that is *set aside* is renamed, and only a
 //!   user deletes it.
 //! - In a *survey*, as after a restore of the control plane, all nodes scan their disks and report their

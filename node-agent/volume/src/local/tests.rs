@@ -149,7 +149,7 @@ fn an_object_from_before_a_retain_deletes_nothing() {
 }
 
 #[test]
-fn for_nodes_that_start_at_once_one_gets_the_directory() {
+fn one_of_the_nodes_that_start_at_once_gets_the_directory() {
     let dir = tempfile::tempdir().unwrap();
     let disk = dir.path().join("disk");
     let start = std::sync::Barrier::new(8);

@@ -26,6 +26,7 @@ use k8s_openapi::api::{
     storage::v1::{CSIDriver, VolumeAttachment},
 };
 use parking_lot::Mutex;
+use skiff_objects::{Conditions as _, PodFacts as _};
 use tokio::time::Instant;
 
 use super::{
@@ -42,7 +43,6 @@ use crate::{
 };
 use demand::{Demand, Need, holds_volumes};
 use plan::Deadlines;
-use skiff_objects::{Conditions as _, PodFacts as _};
 
 /// How long the cache may lack a VolumeAttachment from a previous leader, or from a create that timed out.
 const LATE_WRITE_WINDOW: Duration = Duration::from_secs(120);

@@ -28,8 +28,8 @@ const END_OF_TIME: u64 = (1 << 44) - 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation(pub Id, pub u64);
 
-/// The history of one copy. It is written as `INCARNATION FORGOTTEN TIMELINE:COUNT…`, with the oldest timeline
-/// first.
+/// The history of one copy. It is written as `INCARNATION FORGOTTEN TIMELINE:COUNT…`, with the oldest
+/// timeline first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Lineage {
