@@ -13,7 +13,7 @@ use skiff_volume::{
     local::{CopyKind, Info},
     unblock,
 };
-use skiff_volume_plan::node::{Acceptance, View};
+use skiff_volume_plan::node::View;
 use tracing::{Instrument as _, debug, info_span};
 
 use crate::{
@@ -58,12 +58,8 @@ async fn check_offer(
         disk: &disk,
         is_deleted: false,
     };
-    let kind = match view.accept(from, offer.epoch, offer.id, offer.lineage.as_ref())? {
-        Acceptance::Incoming => CopyKind::Incoming,
-        Acceptance::Standby => CopyKind::Standby,
-        Acceptance::Complete => return Ok(None),
-    };
-    Ok(Some((kind, skiff_volume::info(&object))))
+    let kind = view.accept(from, offer.epoch, offer.id, offer.lineage.as_ref())?;
+    Ok(kind.map(|kind| (kind, skiff_volume::info(&object))))
 }
 
 /// Parses the offer of a request. The volume's name is validated, because it becomes part of a URL that this

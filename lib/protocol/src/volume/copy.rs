@@ -23,6 +23,19 @@ pub enum CopyKind {
     Backup,
 }
 
+impl CopyKind {
+    /// Returns the word for this kind in the name of a copy's directory.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Volume => "volume",
+            Self::Incoming => "incoming",
+            Self::Standby => "standby",
+            Self::Aside => "aside",
+            Self::Backup => "backup",
+        }
+    }
+}
+
 /// The ID of every copy of the kind [`CopyKind::Volume`]. A node has at most one.
 pub const VOLUME_ID: Id = Id(0);
 

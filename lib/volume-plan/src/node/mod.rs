@@ -136,17 +136,6 @@ impl Job {
     }
 }
 
-/// The answer to an owner that offers data for a copy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Acceptance {
-    /// The data updates the incoming copy of a move.
-    Incoming,
-    /// The data updates a standby copy.
-    Standby,
-    /// The move has all its data already.
-    Complete,
-}
-
 /// The reason why offered data is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
@@ -424,14 +413,14 @@ impl View<'_> {
     }
 
     /// Decides on data that node `from` offers for the copy `id`. Data with a lineage would complete that
-    /// copy.
+    /// copy. Returns the kind of the copy, or `None` if a move has all its data already.
     pub fn accept(
         &self,
         from: &str,
         epoch: u64,
         id: Id,
         lineage: Option<&Lineage>,
-    ) -> Result<Acceptance, Refusal> {
+    ) -> Result<Option<CopyKind>, Refusal> {
         let placement = &self.status.placement;
         let handover = placement.handover.as_ref();
         let is_failing_over = handover.is_some_and(|handover| handover.standby.is_some());
@@ -441,10 +430,10 @@ impl View<'_> {
         let held = self.disk.lineage(id);
         if let Some(handover) = handover.filter(|handover| handover.id == id && handover.to == self.node) {
             return match handover.phase {
-                Phase::Install => Ok(Acceptance::Complete),
-                _ if held.is_some() => Ok(Acceptance::Complete),
+                Phase::Install => Ok(None),
+                _ if held.is_some() => Ok(None),
                 Phase::Copy if lineage.is_some() => Err(Refusal::Unexpected),
-                Phase::Copy | Phase::Stop => Ok(Acceptance::Incoming),
+                Phase::Copy | Phase::Stop => Ok(Some(CopyKind::Incoming)),
             };
         }
         let is_standby = placement
@@ -455,7 +444,7 @@ impl View<'_> {
             _ if !is_standby => Err(Refusal::Unexpected),
             (None, _) => Err(Refusal::Unexpected),
             (Some(offered), Some(held)) if !offered.covers(held) => Err(Refusal::NotContinued),
-            _ => Ok(Acceptance::Standby),
+            _ => Ok(Some(CopyKind::Standby)),
         }
     }
 }

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     inventory::{Inventory, Remedy, Sight, State},
-    node::{self, Acceptance, Change, Inspection, Job, View},
+    node::{self, Change, Inspection, Job, View},
 };
 
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -528,9 +528,8 @@ impl World {
             offer.id,
             offer.lineage.as_ref(),
         ) {
-            Ok(Acceptance::Incoming) => CopyKind::Incoming,
-            Ok(Acceptance::Standby) => CopyKind::Standby,
-            Ok(Acceptance::Complete) => {
+            Ok(Some(kind)) => kind,
+            Ok(None) => {
                 self.nodes[offer.from].agent.copied = Some(offer.id);
                 return;
             }

@@ -17,7 +17,7 @@ use std::{
 };
 
 use jiff::Timestamp;
-use skiff_protocol::volume::{Content, Id, Installed, Seal};
+use skiff_protocol::volume::{Content, CopyKind, Id, Installed, Seal};
 use skiff_sys::tree;
 
 use super::{
@@ -33,30 +33,9 @@ const CLOSED: &str = "closed";
 /// The prefix of the records `installed` and `closed`.
 const VERSION: &str = "1 ";
 
-/// The purpose of a copy that pods do not mount.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CopyKind {
-    /// The target of a move.
-    Incoming,
-    /// A standby copy.
-    Standby,
-    /// A former owner's volume, which only a user deletes.
-    Aside,
-}
-
-impl CopyKind {
-    /// Returns the word in the name of such a copy.
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Incoming => "incoming",
-            Self::Standby => "standby",
-            Self::Aside => "aside",
-        }
-    }
-
-    pub(super) fn name(self, volume: &str, id: Id) -> String {
-        format!("{volume}-{}-{id}", self.word())
-    }
+/// Returns the name of the directory of a copy.
+pub(super) fn copy_name(volume: &str, kind: CopyKind, id: Id) -> String {
+    format!("{volume}-{}-{id}", kind.word())
 }
 
 /// A guard that keeps a volume or copy from being deleted or replaced.
@@ -134,7 +113,7 @@ impl Volume {
 
     /// Gives the directory a name that no PersistentVolume has. The caller holds the store's lock.
     pub(super) fn rename_aside(&self) -> Result<Self, StoreError> {
-        self.rename(CopyKind::Aside.name(self.volume_name(), Id(rand::random())))
+        self.rename(copy_name(self.volume_name(), CopyKind::Aside, Id(rand::random())))
     }
 
     pub(super) fn rename(&self, name: String) -> Result<Self, StoreError> {
@@ -158,7 +137,7 @@ impl Store {
 
     /// Pins a copy of a volume, which is created empty if it does not exist.
     pub fn pin_copy(&self, name: &str, kind: CopyKind, id: Id, info: &Info) -> Result<VolumePin, StoreError> {
-        self.pin(&self.create(&kind.name(name, id), info)?.name)
+        self.pin(&self.create(&copy_name(name, kind, id), info)?.name)
     }
 
     /// Returns the UIDs of the pods that hold a volume.

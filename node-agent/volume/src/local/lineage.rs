@@ -16,9 +16,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skiff_mirror::Replica;
-use skiff_protocol::volume::{
-    self as protocol, Content, Generation, HeldCopy, Id, Lineage, MAX_TIMELINES, Seal, VOLUME_ID,
-};
+use skiff_protocol::volume::{Content, Generation, HeldCopy, Id, Lineage, MAX_TIMELINES, Seal, VOLUME_ID};
 use skiff_support::absence::is_absent;
 
 use super::{CopyKind, Store, StoreError, Volume, files::sync_dir};
@@ -93,14 +91,9 @@ impl Volume {
             time: seal.time,
         };
         let (kind, id, content) = match self.copy_of() {
-            None => (protocol::CopyKind::Volume, VOLUME_ID, self.content(role)?),
-            Some((_, CopyKind::Aside, id)) => (protocol::CopyKind::Aside, id, self.content(Role::Other)?),
-            Some((_, CopyKind::Incoming, id)) => {
-                (protocol::CopyKind::Incoming, id, self.label()?.map(label_content))
-            }
-            Some((_, CopyKind::Standby, id)) => {
-                (protocol::CopyKind::Standby, id, self.label()?.map(label_content))
-            }
+            None => (CopyKind::Volume, VOLUME_ID, self.content(role)?),
+            Some((_, CopyKind::Aside, id)) => (CopyKind::Aside, id, self.content(Role::Other)?),
+            Some((_, kind, id)) => (kind, id, self.label()?.map(label_content)),
         };
         Ok(HeldCopy {
             kind,

@@ -19,9 +19,11 @@ pub(crate) mod store;
 #[cfg(test)]
 mod tests;
 
+pub use skiff_protocol::volume::CopyKind;
+
 pub use self::{
     archive::ArchiveSummary,
-    copies::{CopyKind, VolumePin},
+    copies::VolumePin,
     export::{END_MARKER, Export},
     files::StoreError,
     lineage::{Label, Role},

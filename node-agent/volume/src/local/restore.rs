@@ -9,6 +9,7 @@ use skiff_protocol::volume::{Content, Id, Lineage};
 use super::{
     CopyKind, Info, Role, Staging, Store, StoreError, Volume,
     archive::{Reader, Warnings, unpack::unpack},
+    copies::copy_name,
     files::sync_dir,
     lineage,
 };
@@ -120,7 +121,7 @@ impl Store {
             return create(name).map(|_| Restored::Installed);
         };
         if volume.lineage()?.is_some() {
-            return create(&CopyKind::Aside.name(name, Id(rand::random()))).map(Restored::SetAside);
+            return create(&copy_name(name, CopyKind::Aside, Id(rand::random()))).map(Restored::SetAside);
         }
         self.check_own(&volume)?;
         self.check_unused(name)?;

@@ -7,9 +7,7 @@ use std::{
 };
 
 use sha2::{Digest as _, Sha256};
-use skiff_protocol::volume::{
-    self as protocol, Gap, Id, Orphan, Ownership, Predecessor, SourceKind, UnknownSource,
-};
+use skiff_protocol::volume::{Gap, Id, Orphan, Ownership, Predecessor, SourceKind, UnknownSource};
 use skiff_volume_plan::node::Disk;
 
 use super::{CopyKind, Info, Owner, Role, Store, StoreError, Volume};
@@ -21,7 +19,7 @@ pub struct Subject {
     pub name: String,
     /// The description that the PersistentVolume implies.
     pub info: Info,
-    /// See [`protocol::Status::gaps`].
+    /// See [`skiff_protocol::volume::Status::gaps`].
     pub gaps: Vec<Gap>,
     /// The namespace of the claim.
     pub ownership: Option<Ownership>,
@@ -100,7 +98,7 @@ impl Store {
                 _ => match self.later_predecessor(&found, subject) {
                     Ok(Some(predecessor)) => {
                         let mut held = found.held(Role::Other, u64::MAX)?;
-                        held.kind = protocol::CopyKind::Aside;
+                        held.kind = CopyKind::Aside;
                         held.id = id_of(&found);
                         held.provenance.predecessor = Some(predecessor);
                         held
@@ -332,13 +330,7 @@ mod tests {
             }
             let kinds = store.scan(&subject(NAME, 1)).unwrap().disk.copies;
             let kinds = Vec::from_iter(kinds.iter().map(|copy| (copy.kind, copy.content.is_some())));
-            assert_eq!(
-                kinds,
-                [
-                    (protocol::CopyKind::Volume, true),
-                    (protocol::CopyKind::Aside, true)
-                ]
-            );
+            assert_eq!(kinds, [(CopyKind::Volume, true), (CopyKind::Aside, true)]);
         }
     }
 
