@@ -272,8 +272,8 @@ fn abandon(status: &mut Status, abandons: &[Id]) {
 fn record_basis(status: &mut Status, node: &str) {
     let copies = status.copies(node).unwrap_or_default();
     let volume = copies.iter().find(|copy| copy.id == VOLUME_ID);
-    status.placement.is_basis_restored = false;
     status.placement.basis = volume.and_then(|copy| Some(copy.content.as_ref()?.lineage.clone()));
+    status.placement.is_basis_restored = false;
 }
 
 fn confirm_abandonment(placement: &mut Placement) {

@@ -3,8 +3,8 @@
 use jiff::Timestamp;
 use rand::RngExt as _;
 use skiff_protocol::volume::{
-    Backup as SavedBackup, Content, CopyKind, Failure, Generation, Id, Installed, Lineage, Origin, Seal,
-    Status, Task, VOLUME_ID,
+    Backup as SavedBackup, Content, Failure, Generation, Id, Installed, Lineage, Origin, Seal, Status, Task,
+    VOLUME_ID,
 };
 
 use super::{
