@@ -17,10 +17,7 @@ use skiff_tasks::{
     Tasks,
     shares::{Limiter, Limits},
 };
-use tokio::{
-    sync::Semaphore,
-    time::{Instant, Sleep, sleep_until},
-};
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::{error::Error, trust_bundle};
 

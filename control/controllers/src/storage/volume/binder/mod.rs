@@ -12,7 +12,7 @@ mod volume;
 use std::sync::Arc;
 
 use k8s_openapi::api::{
-    core::v1::{PersistentVolume, PersistentVolumeClaim},
+    core::v1::{PersistentVolume, PersistentVolumeClaim, Pod},
     storage::v1::StorageClass,
 };
 use skiff_objects::{Conditions as _, PodFacts as _};
@@ -87,7 +87,7 @@ impl Controller {
         listen::related::<StorageClass>(caches, &queue, |caches, _, _| {
             claims_where(caches, |claim| !matching::is_bound(claim))
         });
-        listen::related(caches, &queue, |_, _, pod| {
+        listen::related::<Pod>(caches, &queue, |_, _, pod| {
             // Only for the `WaitForPodScheduled` event.
             let stuck = pod.filter(|pod| pod.has_condition("PodScheduled", "False"));
             stuck.map(matching::claim_keys).unwrap_or_default()
