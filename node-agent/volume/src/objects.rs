@@ -279,7 +279,7 @@ mod tests {
     async fn the_many_names_of_one_namespace_do_not_delay_another() {
         const LATENCY: Duration = Duration::from_millis(5);
         // The mock serves as many requests at once as the agent's client sends.
-        let connections = Arc::new(Semaphore::new(16));
+        let connections = Arc::new(tokio::sync::Semaphore::new(16));
         let server = tower::service_fn(move |_: Request<Body>| {
             let connections = Arc::clone(&connections);
             async move {
