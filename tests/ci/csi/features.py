@@ -27,6 +27,8 @@ def registration(case: Case) -> None:
     case.wait_call("NotifyRegistrationStatus")
     case.note_calls(fields=True)
     case.note("CSINode", case.wait("the CSINode", case.registration))
+    entry = next(entry for entry in case.get("CSINode", NODE, "spec", "drivers") if entry["name"] == case.driver)
+    assert (entry["allocatable"], entry["nodeID"], entry["topologyKeys"]) == ({"count": 5}, "host-17", [f"{case.driver}/rack"]), entry
     case.note("node ID", case.wait("the annotation", node_id))
     assert [owner["uid"] for owner in case.get("CSINode", NODE, "metadata", "ownerReferences")] == [case.get("Node", NODE, "metadata", "uid")]
     case.delete("Pod", "driver")
@@ -60,6 +62,12 @@ def lifecycle(case: Case) -> None:
     case.note("attachments", [[item["metadata"]["name"], item["spec"]] for item in case.attachments()])
     case.wait("the Node's status", lambda: all(case.node_volumes()))
     case.note("in use, attached", case.node_volumes())
+    [attachment] = case.attachments()
+    spec, published = attachment["spec"], case.wait_call("NodePublishVolume")
+    assert (spec["attacher"], spec["nodeName"]) == (case.driver, NODE), spec
+    handle = case.get("PersistentVolume", spec["source"]["persistentVolumeName"], "spec", "csi", "volumeHandle")
+    assert (published["volume_id"], published["publish_context"]) == (handle, attachment["status"]["attachmentMetadata"]), published
+    assert f"kubernetes.io/csi/{case.driver}^{handle}" in [entry["name"] for entry in case.get("Node", NODE, "status", "volumesAttached")]
 
     tokens = json.loads(case.wait_call("NodePublishVolume")["volume_context"]["csi.storage.k8s.io/serviceAccount.tokens"])
     user = case.api.create("TokenReview", "", "", spec={"token": tokens["vault"]["token"], "audiences": ["vault"]})["status"]["user"]

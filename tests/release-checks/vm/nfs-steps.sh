@@ -92,8 +92,12 @@ check "two nodes share a ReadWriteMany claim" test -e $share/both
 check "mountOptions apply" grep -q 'noatime.*vers=4.1' $share/two
 pod odd 1 'nfs: {server: localhost, path: "/share/a b,ro"}' 'touch /v/file; exec sleep 9001' 'subPath: sub'
 check "a path stays text, and a subPath is created" test -e "$share/a b,ro/sub/file"
-pod reader 2 'nfs: {server: 127.0.0.1, path: /share, readOnly: true}' 'rm /v/large'
-check "readOnly holds" shows $pods/reader/log Read-only
+# control/resources/verdicts names this function.
+an_export_can_be_read_only() {
+    pod reader 2 'nfs: {server: 127.0.0.1, path: /share, readOnly: true}' 'rm /v/large'
+    check "readOnly holds" shows $pods/reader/log Read-only
+}
+an_export_can_be_read_only
 pod missing 1 'nfs: {server: 127.0.0.1, path: /none}' true
 check "a missing export is named" has_event missing 'No such file'
 delete missing

@@ -335,6 +335,58 @@ mod tests {
     }
 
     #[test]
+    fn the_lowest_precedence_whose_subject_and_scope_match_chooses_the_level() {
+        use serde_json::json;
+        let level = |name: &str, spec: Value| {
+            Arc::new(json!({"metadata": {"name": name, "uid": name}, "spec": spec}))
+        };
+        let limited = |shares: u32, lendable: u32| json!({"type": "Limited", "limited": {"nominalConcurrencyShares": shares, "lendablePercent": lendable}});
+        let levels = vec![
+            level("a", limited(10, 50)),
+            level("b", limited(20, 10)),
+            level("c", json!({"type": "Exempt"})),
+        ];
+        let schema = |name: &str, precedence: u32, subject: Value, has_cluster_scope: bool| {
+            let rule = json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"],
+                "clusterScope": has_cluster_scope});
+            Arc::new(
+                json!({"metadata": {"name": name, "uid": name}, "spec": {"matchingPrecedence": precedence,
+                "priorityLevelConfiguration": {"name": name}, "rules": [{"subjects": [subject], "resourceRules": [rule]}]}}),
+            )
+        };
+        let schemas = vec![
+            schema("a", 30, json!({"group": {"name": "*"}}), true),
+            schema(
+                "b",
+                20,
+                json!({"serviceAccount": {"namespace": "shop", "name": "web"}}),
+                false,
+            ),
+            schema("c", 10, json!({"group": {"name": "ops"}}), true),
+        ];
+        let config = Config::new([Arc::new(schemas), Arc::new(levels)]);
+        let seats = config.levels.iter().map(|level| (level.nominal, level.lendable));
+        assert_eq!(Vec::from_iter(seats), [(200, 100), (400, 40)]);
+        let pods = "/api/v1/namespaces/x/pods";
+        for (account, group, path, expected) in [
+            ("shop:web", "dev", pods, ("b", false)),
+            ("shop:web", "dev", "/api/v1/nodes", ("a", false)),
+            ("shop:db", "dev", pods, ("a", false)),
+            ("bank:web", "dev", pods, ("a", false)),
+            ("shop:web", "ops", pods, ("c", true)),
+        ] {
+            let user = User::authenticated(format!("system:serviceaccount:{account}"), &[group]);
+            let info = RequestInfo::parse(&Method::GET, path, &Query::parse(""));
+            let found = config.classify(&user, &info).unwrap();
+            assert_eq!(
+                (found.level.as_str(), found.is_exempt),
+                expected,
+                "{account} {group} {path}"
+            );
+        }
+    }
+
+    #[test]
     fn levels_divide_the_seats_by_their_shares() {
         let config = built_in();
         let level = config

@@ -26,20 +26,20 @@ fn mounts_propagate_and_leave_the_hosts_kubelet_and_disks_alone(user: User) -> R
         bare["spec"]["containers"][0]["securityContext"] = json!({"runAsUser": 65534, "runAsGroup": 65534});
         ns.apply(&[bare])?;
         let bare = ns.wait_ready("bare")?.metadata.uid.context("a uid")?;
-        let mut sidecar = mounting(
-            &ns,
-            "sidecar",
-            &[("", "/s", "Bidirectional"), ("", "/t", "HostToContainer")],
-        )?;
+        let mut sidecar = mounting(&ns, "sidecar", &[])?;
         sidecar["spec"]["volumes"] = json!([{"name": "v0", "emptyDir": {}}]);
-        sidecar["spec"]["containers"][0]["volumeMounts"][1]["name"] = "v0".into();
+        sidecar["spec"]["containers"][0]["volumeMounts"] = json!([
+            {"name": "v0", "mountPath": "/s", "mountPropagation": "Bidirectional"},
+            {"name": "v0", "mountPath": "/t", "mountPropagation": "HostToContainer"},
+            {"name": "v0", "mountPath": "/u", "mountPropagation": "None"},
+        ]);
         ns.apply(&[sidecar])?;
         let uid = ns.wait_ready("sidecar")?.metadata.uid.context("a uid")?;
         // The pod leaves this mount behind, and must still be deleted.
         in_pod(
             &ns,
             "sidecar",
-            "touch /s/file; mkdir /s/m; mount -t tmpfs m /s/m; touch /s/m/x; ls /t/m/x",
+            "touch /s/file; mkdir /s/m; mount -t tmpfs m /s/m; touch /s/m/x; ls /t/m/x; test ! -e /u/m/x",
         )?;
 
         start(

@@ -7,6 +7,7 @@ mod configuration;
 mod custom_dns;
 mod devices;
 mod eviction;
+mod fields;
 mod hooks;
 pub(crate) mod host;
 mod images;

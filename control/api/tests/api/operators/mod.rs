@@ -8,6 +8,7 @@ mod certificates;
 mod custom;
 mod definitions;
 mod extension_server;
+mod fields;
 mod kinds;
 mod lifecycle;
 mod lifetimes;

@@ -499,6 +499,7 @@ async fn a_claim_is_unused_while_no_unfinished_pod_names_it() {
         [&unused["type"], &unused["status"], &unused["reason"]],
         ["Unused", "True", "NoPodsUsingPVC"]
     );
+    assert_eq!(unused["message"], "No pods are currently referencing this PVC");
     assert_eq!(condition("unbound").await["status"], "True");
     let version = claim(&cluster, "data").metadata.resource_version;
     assert_eq!(condition("data").await, unused);

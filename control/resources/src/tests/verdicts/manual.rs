@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, env, fmt::Write as _, fs};
 
-use super::table::{self, Name, OTHER_GROUPS, Verdict, WHOLE_KIND};
+use super::table::{self, Name, OTHER_GROUPS, Support, WHOLE_KIND};
 use crate::gaps;
 
 const PAGE: &str = "docs/reference/differences.md";
@@ -36,7 +36,7 @@ fn describe(names: &[Name]) -> String {
     phrases.collect::<Vec<_>>().join("; ")
 }
 
-fn word(verdict: Verdict) -> String {
+fn word(verdict: Support) -> String {
     format!("{verdict:?}").to_lowercase()
 }
 
@@ -65,17 +65,17 @@ fn list() -> String {
         writeln!(text, "| {subject} | {verdict} | {}; {} |", gap.effect, gap.remedy).unwrap();
     }
     for block in table::blocks() {
-        if let (Verdict::Warned | Verdict::Refused, Some(sentence)) = (block.verdict, &block.sentence) {
+        if let (Support::Warned | Support::Refused, Some(sentence)) = (block.support, &block.sentence) {
             writeln!(
                 text,
                 "| {} | {} | {sentence} |",
                 describe(&block.names),
-                word(block.verdict)
+                word(block.support)
             )
             .unwrap();
         }
     }
-    let mut counts: BTreeMap<Verdict, usize> = BTreeMap::new();
+    let mut counts: BTreeMap<Support, usize> = BTreeMap::new();
     for verdict in table::verdicts().into_values() {
         *counts.entry(verdict).or_default() += 1;
     }

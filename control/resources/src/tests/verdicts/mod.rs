@@ -3,6 +3,7 @@
 
 mod detection;
 mod manual;
+mod mentions;
 mod table;
 
 use std::{
@@ -13,7 +14,7 @@ use std::{
 use regex::Regex;
 use skiff_schema::Type;
 
-use table::{Name, OTHER_GROUPS, Verdict, WHOLE_KIND};
+use table::{Name, OTHER_GROUPS, Support, WHOLE_KIND};
 
 /// Returns the types of the served kinds, and those of the bodies of their subresources.
 fn served_types() -> Vec<Type> {
@@ -31,7 +32,7 @@ fn served_types() -> Vec<Type> {
 }
 
 /// Returns the names that need a verdict: the fields of the served kinds, and those below honoured fields.
-fn schema_names(verdicts: &BTreeMap<Name, Verdict>) -> BTreeSet<Name> {
+fn schema_names(verdicts: &BTreeMap<Name, Support>) -> BTreeSet<Name> {
     let mut names = BTreeSet::new();
     let mut pending = served_types();
     while let Some(of) = pending.pop() {
@@ -51,8 +52,10 @@ fn schema_names(verdicts: &BTreeMap<Name, Verdict>) -> BTreeSet<Name> {
                 // missing.
                 let is_honoured = verdicts
                     .get(&name)
-                    .is_none_or(|verdict| *verdict == Verdict::Honoured);
-                pending.extend(member.of.filter(|_| is_honoured));
+                    .is_none_or(|verdict| *verdict == Support::Honoured);
+                if is_honoured {
+                    pending.extend(member.of);
+                }
             }
         }
     }

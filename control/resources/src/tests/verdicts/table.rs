@@ -18,15 +18,16 @@ pub(super) const WHOLE_KIND: &str = "*";
 /// A type and one of its fields, or one of [`OTHER_GROUPS`] and a name.
 pub(super) type Name = (String, String);
 
+/// The verdict on a name: how far skiff supports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Verdict {
+pub(super) enum Support {
     Honoured,
     Data,
     Warned,
     Refused,
 }
 
-impl From<gaps::Verdict> for Verdict {
+impl From<gaps::Verdict> for Support {
     fn from(verdict: gaps::Verdict) -> Self {
         match verdict {
             gaps::Verdict::Warned => Self::Warned,
@@ -37,8 +38,8 @@ impl From<gaps::Verdict> for Verdict {
 
 /// A block of a file in the folder `verdicts`.
 pub(super) struct Block {
-    pub(super) verdict: Verdict,
-    /// The file and the function of the test. Only the verdict `data` has none.
+    pub(super) support: Support,
+    /// The file and the function of the test. A block of `data` or with an upstream test has none.
     pub(super) test: Option<(String, String)>,
     pub(super) sentence: Option<String>,
     pub(super) names: Vec<Name>,
@@ -71,6 +72,8 @@ pub(super) fn blocks() -> Vec<Block> {
 
 fn block_of_header(line: &str) -> Block {
     let (head, sentence) = match line.split_once(": ") {
+        // The name of a test in Kubernetes' e2e suite may contain any text.
+        _ if line.starts_with("honoured upstream [sig-") => ("upstream", None),
         Some((head, sentence)) => (head, Some(sentence.to_owned())),
         None => (line, None),
     };
@@ -78,15 +81,15 @@ fn block_of_header(line: &str) -> Block {
     let test = test
         .split_once("::")
         .map(|(file, function)| (file.to_owned(), function.to_owned()));
-    let verdict = match (word, &test, &sentence) {
-        ("honoured", Some(_), None) => Verdict::Honoured,
-        ("data", None, Some(_)) => Verdict::Data,
-        ("warned", Some(_), _) => Verdict::Warned,
-        ("refused", Some(_), _) => Verdict::Refused,
+    let support = match (word, &test, &sentence) {
+        ("honoured", Some(_), None) | ("upstream", None, None) => Support::Honoured,
+        ("data", None, Some(_)) => Support::Data,
+        ("warned", Some(_), _) => Support::Warned,
+        ("refused", Some(_), _) => Support::Refused,
         _ => panic!("this line is not the header of a block: {line}"),
     };
     Block {
-        verdict,
+        support,
         test,
         sentence,
         names: Vec::new(),
@@ -123,10 +126,10 @@ fn subject_names(gap: &Gap) -> Vec<Name> {
 
 /// Returns the verdict on each name. A gap with a condition covers only some values, so it gives the verdict
 /// only on a name that has no other.
-pub(super) fn verdicts() -> BTreeMap<Name, Verdict> {
+pub(super) fn verdicts() -> BTreeMap<Name, Support> {
     let mut all = Vec::new();
     for block in blocks() {
-        all.extend(block.names.into_iter().map(|name| (name, block.verdict)));
+        all.extend(block.names.into_iter().map(|name| (name, block.support)));
     }
     for gap in gaps::all() {
         let mut names: Vec<_> = gap.related.iter().flat_map(|line| names_of_line(line)).collect();
