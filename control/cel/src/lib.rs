@@ -100,6 +100,7 @@ impl From<ExecutionError> for EvalError {
                 "type conversion error from 'string' to 'google.protobuf.Duration'".to_owned()
             }
             E::FunctionError { message, .. } => message,
+            E::DuplicateKey(_) => "insert failed: key already exists".to_owned(),
             E::DivisionByZero(_) => "division by zero".to_owned(),
             E::RemainderByZero(_) => "modulus by zero".to_owned(),
             E::Overflow(..) => "integer overflow".to_owned(),

@@ -1,7 +1,7 @@
 //! Builds syntax trees, and expands the macros of Kubernetes' environment that the parser does not know.
 
 use cel::IdedExpr;
-use cel::common::ast::{CallExpr, ComprehensionExpr, Expr, ListExpr, LiteralValue, operators};
+use cel::common::ast::{CallExpr, ComprehensionExpr, Expr, ListExpr, LiteralValue, MapExpr, operators};
 
 /// The accumulator of a comprehension. Names that start with `@` cannot be written in an expression.
 pub(crate) const RESULT: &str = "@result";
@@ -60,12 +60,21 @@ fn bind(name: &str, value: IdedExpr, body: IdedExpr) -> IdedExpr {
     })))
 }
 
+/// The variables of a comprehension: an element or a key, or else an index or a key and its value.
+type Variables = (String, Option<String>);
+
 /// A comprehension over `range` that yields its accumulator.
-fn fold(range: IdedExpr, item: &str, init: IdedExpr, condition: IdedExpr, step: IdedExpr) -> IdedExpr {
+fn fold(
+    range: IdedExpr,
+    variables: Variables,
+    init: IdedExpr,
+    condition: IdedExpr,
+    step: IdedExpr,
+) -> IdedExpr {
     node(Expr::Comprehension(Box::new(ComprehensionExpr {
         iter_range: range,
-        iter_var: item.to_owned(),
-        iter_var2: None,
+        iter_var: variables.0,
+        iter_var2: variables.1,
         accu_var: RESULT.to_owned(),
         accu_init: init,
         loop_cond: condition,
@@ -74,13 +83,22 @@ fn fold(range: IdedExpr, item: &str, init: IdedExpr, condition: IdedExpr, step: 
     })))
 }
 
-/// `range.map(item, filter, value)`, in the shape for which the interpreter appends in place.
-fn map(range: IdedExpr, item: &str, filter: Option<IdedExpr>, value: IdedExpr) -> IdedExpr {
-    let mut step = call(operators::ADD, vec![ident(RESULT), list(vec![value])]);
+/// A comprehension that adds to an empty list or map, in the shape that the interpreter runs in place.
+fn accumulate(
+    range: IdedExpr,
+    variables: Variables,
+    filter: Option<IdedExpr>,
+    empty: IdedExpr,
+    mut step: IdedExpr,
+) -> IdedExpr {
     if let Some(filter) = filter {
         step = call(operators::CONDITIONAL, vec![filter, step, ident(RESULT)]);
     }
-    fold(range, item, list(Vec::new()), boolean(true), step)
+    fold(range, variables, empty, boolean(true), step)
+}
+
+fn append(value: IdedExpr) -> IdedExpr {
+    call(operators::ADD, vec![ident(RESULT), list(vec![value])])
 }
 
 /// Passes the arguments of `string` and `format` through `library::text`. Other calls stay as they are.
@@ -130,7 +148,13 @@ pub(crate) fn expand(name: &str, target: &mut IdedExpr, args: &mut Vec<IdedExpr>
         }
         ("sortBy", 2) => {
             let item = name_of(&args[0])?;
-            let keys = map(ident(TARGET), &item, None, args.pop()?);
+            let keys = accumulate(
+                ident(TARGET),
+                (item, None),
+                None,
+                list(Vec::new()),
+                append(args.pop()?),
+            );
             method(ident(TARGET), "@sortByAssociatedKeys", vec![keys])
         }
         _ => return None,
@@ -138,42 +162,51 @@ pub(crate) fn expand(name: &str, target: &mut IdedExpr, args: &mut Vec<IdedExpr>
     Some(bind(TARGET, std::mem::take(target), body))
 }
 
-/// Expands a comprehension with two variables into one over `[index or key, value]` pairs.
+/// Expands a comprehension with two variables. The `cel` crate's parser could do that, but the type checker
+/// needs the call as it was written.
 fn two_variables(name: &str, target: &mut IdedExpr, args: &mut Vec<IdedExpr>) -> Option<IdedExpr> {
-    const PAIR: &str = "@pair";
+    const INSERT: &str = "cel.@mapInsert";
     let first = name_of(&args[0])?;
     let second = name_of(&args[1])?;
     if first == second {
         return None;
     }
-    let part = |index| call(operators::INDEX, vec![ident(PAIR), int(index)]);
-    let scoped = |body| bind(&first, part(0), bind(&second, part(1), body));
-    let body = scoped(args.pop()?);
-    let filter = args.drain(2..).next().map(scoped);
-    let pairs = call("@pairs", vec![std::mem::take(target)]);
+    let key = ident(&first);
+    let variables = (first, Some(second));
+    let body = args.pop()?;
+    let filter = args.drain(2..).next();
+    let range = std::mem::take(target);
     let undecided = |result| call(operators::NOT_STRICTLY_FALSE, vec![result]);
-    Some(match name {
+    let empty_map = node(Expr::Map(MapExpr::default()));
+    let (empty, step) = match name {
         "all" => {
             let step = call(operators::LOGICAL_AND, vec![ident(RESULT), body]);
-            fold(pairs, PAIR, boolean(true), undecided(ident(RESULT)), step)
+            return Some(fold(
+                range,
+                variables,
+                boolean(true),
+                undecided(ident(RESULT)),
+                step,
+            ));
         }
         "exists" => {
             let step = call(operators::LOGICAL_OR, vec![ident(RESULT), body]);
             let condition = undecided(call(operators::LOGICAL_NOT, vec![ident(RESULT)]));
-            fold(pairs, PAIR, boolean(false), condition, step)
+            return Some(fold(range, variables, boolean(false), condition, step));
         }
-        "transformList" => map(pairs, PAIR, filter, body),
-        "transformMap" => call(
-            "@fromPairs",
-            vec![map(pairs, PAIR, filter, list(vec![part(0), body]))],
-        ),
-        "transformMapEntry" => {
-            let entries = map(pairs, PAIR, filter, call("@pairs", vec![body]));
-            call("@fromPairs", vec![method(entries, "flatten", Vec::new())])
-        }
+        "transformList" => (list(Vec::new()), append(body)),
+        "transformMap" => (empty_map, call(INSERT, vec![ident(RESULT), key, body])),
+        "transformMapEntry" => (empty_map, call(INSERT, vec![ident(RESULT), body])),
         _ => {
-            let matches = call("size", vec![map(pairs, PAIR, Some(body), boolean(true))]);
-            call(operators::EQUALS, vec![matches, int(1)])
+            let matches = accumulate(
+                range,
+                variables,
+                Some(body),
+                list(Vec::new()),
+                append(boolean(true)),
+            );
+            return Some(call(operators::EQUALS, vec![call("size", vec![matches]), int(1)]));
         }
-    })
+    };
+    Some(accumulate(range, variables, filter, empty, step))
 }

@@ -273,13 +273,15 @@ impl Rewriter<'_> {
     fn comprehension(&mut self, mut expr: Box<ComprehensionExpr>) -> RewriteResult {
         let range = self.operand(take(&mut expr.iter_range))?;
         expr.accu_init = self.operand(take(&mut expr.accu_init))?;
+        let outer_locals = self.locals.len();
         self.locals.push(expr.accu_var.clone());
         expr.result = self.operand(take(&mut expr.result))?;
 
         let outer_nodes = take(&mut self.nodes);
         self.locals.push(expr.iter_var.clone());
+        self.locals.extend(expr.iter_var2.clone());
         expr.loop_step = self.rewrite(take(&mut expr.loop_step))?;
-        self.locals.truncate(self.locals.len() - 2);
+        self.locals.truncate(outer_locals);
         let body = int(cost(std::mem::replace(&mut self.nodes, outer_nodes)) as i64);
 
         // A constant condition must stay, or `map` and `filter` copy their result on each iteration. They

@@ -118,6 +118,13 @@ fn errors_name_their_cause() {
         ("self.list[3]", "index out of bounds: 3"),
         ("self.n + self.s", "no such overload"),
         ("self.n / 0", "division by zero"),
+        ("cidr('10.0.0.0/8').isMask()", "undeclared reference to 'isMask'"),
+        ("ip('1.2.3')", "parse error during conversion from string"),
+        (
+            "self.list.transformMapEntry(i, v, {'a': v})",
+            "key already exists",
+        ),
+        ("self.n.all(i, v, true)", "no such overload"),
         ("self.none[0]", "no such overload"),
         ("0.0 / 0.0 < 1.0", "no such overload"),
         ("duration('2562048h')", "type conversion error"),
@@ -140,6 +147,8 @@ fn expensive_expressions_are_refused() {
     for source in [
         "self.many.all(a, self.many.all(b, a == b)) || true",
         "self.many.map(a, self.many).flatten()",
+        "self.many.all(i, a, self.many.all(j, b, a == b))",
+        "self.many.transformMap(i, a, self.long + 'x')",
         "self.many.map(a, self.long + 'x')",
         "self.long.replace('x', self.long)",
         "self.many.map(a, 'x').join(self.long)",

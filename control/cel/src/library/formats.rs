@@ -6,8 +6,8 @@ use base64::engine::general_purpose::{GeneralPurpose, PAD};
 use cel::ExecutionError;
 use cel::common::value::{CowVal, Val};
 
-use super::network::Url;
 use super::opaque::Opaque;
+use super::urls::Url;
 use super::{Overload, global, method, regex};
 use crate::value::{Outcome, as_str, no_overload, optional, strings};
 

@@ -1,10 +1,8 @@
 //! The functions that `rewrite` and `macros` insert.
 
-use std::collections::HashMap;
-
 use cel::ExecutionError;
 use cel::common::ast::operators as op;
-use cel::common::types::{CelDuration, CelInt, CelList, CelMap, CelMapKey, CelOptional, Kind};
+use cel::common::types::{CelDuration, CelOptional, Kind};
 use cel::common::value::{CowVal, Val};
 
 use super::lists::compare;
@@ -12,8 +10,7 @@ use super::opaque::Opaque;
 use super::{Overload, global};
 use crate::cost;
 use crate::value::{
-    Outcome, as_int, as_list, as_str, boolean, elements, equal, failure, get, kind, list, no_overload,
-    optional, position,
+    Outcome, as_int, as_list, as_str, boolean, equal, failure, kind, no_overload, optional, position,
 };
 
 pub(super) const FUNCTIONS: &[Overload] = &[
@@ -62,8 +59,6 @@ pub(super) const FUNCTIONS: &[Overload] = &[
         boolean(a[1].as_container().ok_or_else(no_overload)?.contains(&*a[0])?)
     }),
     global("@has", 2, has),
-    global("@pairs", 1, pairs),
-    global("@fromPairs", 1, from_pairs),
 ];
 
 /// Fails if `function` has returned a duration beyond Kubernetes' range of 64 bits of nanoseconds. The `cel`
@@ -101,33 +96,4 @@ fn has<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
         Some(map) => boolean(map.contains(&*args[1])?),
         None => boolean(false),
     }
-}
-
-/// The `[index, element]` pairs of a list, or the `[key, value]` pairs of a map.
-fn pairs<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
-    let mut pairs: Vec<Box<dyn Val + 'v>> = Vec::new();
-    for (index, element) in elements(&*args[0])?.into_iter().enumerate() {
-        cost::charge(1)?;
-        let pair: Vec<Box<dyn Val + 'v>> = if kind(&*args[0]) == Kind::Map {
-            vec![element.clone_as_boxed(), get(&*args[0], element)?.into_owned()]
-        } else {
-            vec![Box::new(CelInt::from(index as i64)), element.clone_as_boxed()]
-        };
-        pairs.push(Box::new(CelList::from(pair)));
-    }
-    list(pairs)
-}
-
-fn from_pairs<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
-    let mut map: HashMap<CelMapKey<'v>, Box<dyn Val + 'v>> = HashMap::new();
-    for pair in as_list(&*args[0])? {
-        let [key, value] = as_list(pair)?[..] else {
-            return Err(no_overload());
-        };
-        let key: Result<CelMapKey<'v>, ExecutionError> = CowVal::Borrowed(key).try_into();
-        if map.insert(key?, value.clone_as_boxed()).is_some() {
-            return Err(failure("insert failed: key already exists"));
-        }
-    }
-    Ok(CowVal::owned(CelMap::from(map)))
 }

@@ -8,14 +8,13 @@ pub(crate) mod authorizer;
 pub(crate) mod formats;
 mod intrinsics;
 mod lists;
-mod network;
 pub(crate) mod opaque;
 mod quantities;
 pub(crate) mod regex;
 mod strings;
 pub(crate) mod text;
+mod urls;
 
-use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
 use cel::common::functions::Function;
@@ -61,11 +60,11 @@ fn overloads() -> impl Iterator<Item = &'static Overload> {
         formats::FUNCTIONS,
         intrinsics::FUNCTIONS,
         lists::FUNCTIONS,
-        network::FUNCTIONS,
         quantities::FUNCTIONS,
         regex::FUNCTIONS,
         strings::FUNCTIONS,
         text::FUNCTIONS,
+        urls::FUNCTIONS,
     ];
     tables.into_iter().flatten()
 }
@@ -76,56 +75,20 @@ pub(crate) fn internal_name(name: &str) -> Option<String> {
     is_defined.then(|| format!("@{}", name.trim_start_matches('@')))
 }
 
-/// The `cel` crate's functions, which it does not list: names, call styles, and numbers of arguments.
-const PROVIDED: [(&str, Style, &[usize]); 8] = [
-    (
-        "bool bytes double duration dyn int size string timestamp type uint",
-        Style::Global,
-        &[1],
-    ),
-    (
-        "optional.of optional.ofNonZeroValue strings.quote",
-        Style::Global,
-        &[1],
-    ),
-    ("optional.none", Style::Global, &[0]),
-    (
-        "size hasValue value lowerAscii upperAscii trim reverse sort",
-        Style::Method,
-        &[0],
-    ),
-    (
-        "contains startsWith endsWith charAt format orValue",
-        Style::Method,
-        &[1],
-    ),
-    ("substring", Style::Method, &[1, 2]),
-    ("slice", Style::Method, &[2]),
-    (
-        "flatten getFullYear getMonth getDayOfYear getDayOfMonth getDate getDayOfWeek getHours getMinutes getSeconds \
-         getMilliseconds",
-        Style::Method,
-        &[0, 1],
-    ),
-];
-
 /// The numbers of arguments that a function or method accepts. Empty if there is none of this name.
-pub(crate) fn arities(name: &str, style: Style) -> &'static [usize] {
-    static ARITIES: LazyLock<HashMap<&str, [Vec<usize>; 2]>> = LazyLock::new(|| {
-        let mut arities = HashMap::<_, [Vec<usize>; 2]>::new();
-        for overload in overloads() {
-            arities.entry(overload.name).or_default()[overload.style as usize].push(overload.arity);
-        }
-        for (names, style, counts) in PROVIDED {
-            for name in names.split(' ') {
-                arities.entry(name).or_default()[style as usize].extend(counts);
-            }
-        }
-        arities
-    });
-    ARITIES
-        .get(name)
-        .map_or(&[][..], |styles| styles[style as usize].as_slice())
+pub(crate) fn arities(name: &str, style: Style) -> Vec<usize> {
+    // This is the only function of the `cel` crate's extensions that Kubernetes lacks.
+    if name == "isMask" {
+        return Vec::new();
+    }
+    let is_method = style == Style::Method;
+    let environment = environment();
+    let function = environment.function(internal_name(name).as_deref().unwrap_or(name));
+    let overloads = function.into_iter().flat_map(|function| function.overloads());
+    overloads
+        .filter(|overload| overload.is_member_function() == is_method)
+        .map(|overload| overload.arg_types().len() - usize::from(is_method))
+        .collect()
 }
 
 /// The interpreter's environment, shared by all evaluations.
@@ -136,7 +99,7 @@ pub(crate) fn environment() -> Arc<Env> {
 }
 
 fn build() -> Result<Env, DeclarationError> {
-    let mut env = Env::default();
+    let mut env = Env::stdlib();
     for &Overload {
         name,
         style,
@@ -154,21 +117,7 @@ fn build() -> Result<Env, DeclarationError> {
             env.add_overload(name, &id, args, function)?;
         }
     }
-    env.add_overload(
-        "string",
-        "ip_to_string",
-        vec![opaque::IP.to_owned()],
-        network::to_string,
-    )?;
-    env.add_overload(
-        "string",
-        "cidr_to_string",
-        vec![opaque::CIDR.to_owned()],
-        network::to_string,
-    )?;
-    let mut env = env.with_stdlib();
-    env.add_type(opaque::IP.to_owned())?;
-    env.add_type(opaque::CIDR.to_owned())?;
+    env.add_extension(cel::extensions::network)?;
     env.add_extension(cel::extensions::strings)?;
     env.add_extension(cel::extensions::lists)?;
     Ok(env)

@@ -1,19 +1,15 @@
 //! The values of Kubernetes' own CEL types.
 
 use std::any::Any;
-use std::net::IpAddr;
 
 use cel::ExecutionError;
 use cel::common::types::{Kind, Type};
 use cel::common::value::{CowVal, StaticVal, Val};
-use ipnet::IpNet;
 use skiff_formats::quantity::Quantity;
 
-use super::network::Url;
+use super::urls::Url;
 use crate::value::{Outcome, no_overload};
 
-pub(super) static IP: Type = Type::simple_type(Kind::Opaque, "net.IP");
-pub(super) static CIDR: Type = Type::simple_type(Kind::Opaque, "net.CIDR");
 static URL: Type = Type::simple_type(Kind::Opaque, "kubernetes.URL");
 static QUANTITY: Type = Type::simple_type(Kind::Opaque, "kubernetes.Quantity");
 static SEMVER: Type = Type::simple_type(Kind::Opaque, "kubernetes.Semver");
@@ -22,8 +18,6 @@ static FORMAT: Type = Type::simple_type(Kind::Opaque, "kubernetes.NamedFormat");
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Opaque {
-    Ip(IpAddr),
-    Cidr(IpNet),
     Url(Url),
     Quantity(Quantity),
     /// A version without its build metadata, which comparisons ignore.
@@ -58,8 +52,6 @@ pub(crate) fn length(value: &dyn Val) -> usize {
 impl Val for Opaque {
     fn get_type(&self) -> &Type {
         match self {
-            Self::Ip(_) => &IP,
-            Self::Cidr(_) => &CIDR,
             Self::Url(_) => &URL,
             Self::Quantity(_) => &QUANTITY,
             Self::Semver(_) => &SEMVER,

@@ -1,59 +1,18 @@
-//! IP addresses, CIDR ranges and URLs.
+//! URLs, split as Go splits them.
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::IpAddr;
 
 use cel::ExecutionError;
 use cel::common::types::{CelMap, CelMapKey};
 use cel::common::value::{CowVal, Val};
-use ipnet::IpNet;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use super::opaque::Opaque;
 use super::{Overload, global, method};
 use crate::cost;
-use crate::value::{Outcome, as_str, boolean, failure, int, no_overload, string, strings};
+use crate::value::{Outcome, as_str, boolean, failure, no_overload, string, strings};
 
 pub(super) const FUNCTIONS: &[Overload] = &[
-    global("ip", 1, |a| Opaque::Ip(parse_ip(as_str(&*a[0])?)?).into_value()),
-    global("isIP", 1, |a| boolean(parse_ip(as_str(&*a[0])?).is_ok())),
-    global("ip.isCanonical", 1, |a| {
-        boolean(parse_ip(as_str(&*a[0])?)?.to_string() == as_str(&*a[0])?)
-    }),
-    method("family", 0, |a| int(if ip(&*a[0])?.is_ipv4() { 4 } else { 6 })),
-    method("isUnspecified", 0, |a| boolean(ip(&*a[0])?.is_unspecified())),
-    method("isLoopback", 0, |a| boolean(ip(&*a[0])?.is_loopback())),
-    method("isLinkLocalUnicast", 0, |a| boolean(is_link_local(ip(&*a[0])?))),
-    method("isLinkLocalMulticast", 0, |a| {
-        boolean(match ip(&*a[0])? {
-            IpAddr::V4(ip) => ip.octets().starts_with(&[224, 0, 0]),
-            IpAddr::V6(ip) => ip.segments()[0] & 0xff0f == 0xff02,
-        })
-    }),
-    method("isGlobalUnicast", 0, |a| {
-        let ip = ip(&*a[0])?;
-        let is_broadcast = matches!(ip, IpAddr::V4(ip) if ip.is_broadcast());
-        boolean(
-            !(ip.is_unspecified()
-                || ip.is_loopback()
-                || ip.is_multicast()
-                || is_link_local(ip)
-                || is_broadcast),
-        )
-    }),
-    global("cidr", 1, |a| {
-        Opaque::Cidr(parse_cidr(as_str(&*a[0])?)?).into_value()
-    }),
-    global("isCIDR", 1, |a| boolean(parse_cidr(as_str(&*a[0])?).is_ok())),
-    method("containsIP", 1, |a| {
-        boolean(cidr(&*a[0])?.contains(&as_str(&*a[1]).map_or_else(|_| ip(&*a[1]), parse_ip)?))
-    }),
-    method("containsCIDR", 1, |a| {
-        boolean(cidr(&*a[0])?.contains(&as_str(&*a[1]).map_or_else(|_| cidr(&*a[1]), parse_cidr)?))
-    }),
-    method("ip", 0, |a| Opaque::Ip(cidr(&*a[0])?.addr()).into_value()),
-    method("masked", 0, |a| Opaque::Cidr(cidr(&*a[0])?.trunc()).into_value()),
-    method("prefixLength", 0, |a| int(cidr(&*a[0])?.prefix_len())),
     global("url", 1, |a| {
         let text = as_str(&*a[0])?;
         let error = || {
@@ -76,70 +35,11 @@ pub(super) const FUNCTIONS: &[Overload] = &[
     method("getQuery", 0, |a| query(&url(&*a[0])?.query)),
 ];
 
-/// `string()` of an address or range.
-pub(super) fn to_string<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
-    match Opaque::of(&*args[0])? {
-        Opaque::Ip(ip) => string(ip.to_string()),
-        Opaque::Cidr(cidr) => string(cidr.to_string()),
-        _ => Err(no_overload()),
-    }
-}
-
-fn ip(value: &dyn Val) -> Result<IpAddr, ExecutionError> {
-    if let Opaque::Ip(ip) = Opaque::of(value)? {
-        Ok(*ip)
-    } else {
-        Err(no_overload())
-    }
-}
-
-fn cidr(value: &dyn Val) -> Result<IpNet, ExecutionError> {
-    if let Opaque::Cidr(cidr) = Opaque::of(value)? {
-        Ok(*cidr)
-    } else {
-        Err(no_overload())
-    }
-}
-
 fn url<'b>(value: &'b (dyn Val + '_)) -> Result<&'b Url, ExecutionError> {
     if let Opaque::Url(url) = Opaque::of(value)? {
         Ok(url)
     } else {
         Err(no_overload())
-    }
-}
-
-fn parse_ip(text: &str) -> Result<IpAddr, ExecutionError> {
-    match text.parse() {
-        Ok(IpAddr::V6(ip)) if ip.to_ipv4_mapped().is_some() => Err(failure(format!(
-            "IPv4-mapped IPv6 address {text:?} is not allowed"
-        ))),
-        Ok(ip) => Ok(ip),
-        Err(error) => Err(failure(format!(
-            "IP Address {text:?} parse error during conversion from string: {error}"
-        ))),
-    }
-}
-
-fn parse_cidr(text: &str) -> Result<IpNet, ExecutionError> {
-    let parsed = text.split_once('/').and_then(|(address, length)| {
-        let bits = length
-            .parse::<u8>()
-            .ok()
-            .filter(|bits| bits.to_string() == length)?;
-        IpNet::new(parse_ip(address).ok()?, bits).ok()
-    });
-    parsed.ok_or_else(|| {
-        failure(format!(
-            "network address parse error during conversion from string: {text:?}"
-        ))
-    })
-}
-
-fn is_link_local(ip: IpAddr) -> bool {
-    match ip {
-        IpAddr::V4(ip) => ip.is_link_local(),
-        IpAddr::V6(ip) => ip.is_unicast_link_local(),
     }
 }
 
