@@ -3,6 +3,7 @@
 //!
 //! Source: gnostic, openapiv2/OpenAPIv2.proto (the field numbers).
 
+use prost::encoding::{WireType, encode_key, encode_varint};
 use serde_json::Value;
 
 /// A message being written. Embedded messages are written apart and copied in: documents are made seldom.
@@ -10,50 +11,41 @@ use serde_json::Value;
 struct Message(Vec<u8>);
 
 impl Message {
-    fn varint(&mut self, mut value: u64) {
-        while value >= 0x80 {
-            self.0.push(value as u8 | 0x80);
-            value >>= 7;
-        }
-        self.0.push(value as u8);
-    }
-
-    fn bytes(&mut self, field: u64, bytes: &[u8]) {
-        self.varint(field << 3 | 2);
-        self.varint(bytes.len() as u64);
+    fn bytes(&mut self, field: u32, bytes: &[u8]) {
+        encode_key(field, WireType::LengthDelimited, &mut self.0);
+        encode_varint(bytes.len() as u64, &mut self.0);
         self.0.extend_from_slice(bytes);
     }
 
-    fn text(&mut self, field: u64, text: &str) {
+    fn text(&mut self, field: u32, text: &str) {
         if !text.is_empty() {
             self.bytes(field, text.as_bytes());
         }
     }
 
     /// A string member of `value`, if it is there.
-    fn member(&mut self, field: u64, value: &Value, name: &str) {
+    fn member(&mut self, field: u32, value: &Value, name: &str) {
         self.text(field, value[name].as_str().unwrap_or_default());
     }
 
-    fn texts(&mut self, field: u64, values: &Value) {
+    fn texts(&mut self, field: u32, values: &Value) {
         for text in values.as_array().into_iter().flatten().filter_map(Value::as_str) {
             self.bytes(field, text.as_bytes());
         }
     }
 
-    fn flag(&mut self, field: u64, value: &Value) {
+    fn flag(&mut self, field: u32, value: &Value) {
         if value.as_bool() == Some(true) {
-            self.varint(field << 3);
-            self.varint(1);
+            prost::encoding::bool::encode(field, &true, &mut self.0);
         }
     }
 
-    fn message(&mut self, field: u64, message: Message) {
+    fn message(&mut self, field: u32, message: Message) {
         self.bytes(field, &message.0);
     }
 
     /// A name and a value, as maps are encoded.
-    fn named(&mut self, field: u64, name: &str, value: Message) {
+    fn named(&mut self, field: u32, name: &str, value: Message) {
         let mut pair = Message::default();
         pair.text(1, name);
         pair.message(2, value);
@@ -61,7 +53,7 @@ impl Message {
     }
 
     /// Members that begin with `x-`.
-    fn extensions(&mut self, field: u64, object: &Value) {
+    fn extensions(&mut self, field: u32, object: &Value) {
         for (name, value) in members(object).filter(|(name, _)| name.starts_with("x-")) {
             self.named(field, name, any(value));
         }
@@ -73,7 +65,7 @@ fn members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
 }
 
 /// Wraps a message into one with it as its only field.
-fn wrapped(field: u64, inner: Message) -> Message {
+fn wrapped(field: u32, inner: Message) -> Message {
     let mut outer = Message::default();
     outer.message(field, inner);
     outer

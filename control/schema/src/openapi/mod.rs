@@ -113,7 +113,7 @@ pub fn v3(group: &str, version: &str, rows: &[Row<'_>], edition: Edition<'_>) ->
         .iter()
         .filter(|row| row.group == group && row.version == version);
     let mut schemas = Schemas::new(Format::V3);
-    let paths = Paths::new(Format::V3, &mut schemas).of_rows(rows);
+    let paths = Paths::new(Format::V3, &mut schemas).build(rows);
     let document = json!({
         "openapi": "3.0.0",
         "info": info(edition.version),
@@ -138,7 +138,7 @@ pub fn v2_protobuf(rows: &[Row<'_>], edition: Edition<'_>) -> Bytes {
 
 fn v2_document(rows: &[Row<'_>], edition: Edition<'_>) -> Value {
     let mut schemas = Schemas::new(Format::V2);
-    let paths = Paths::new(Format::V2, &mut schemas).of_rows(rows.iter());
+    let paths = Paths::new(Format::V2, &mut schemas).build(rows.iter());
     json!({
         "swagger": "2.0",
         "info": info(edition.version),

@@ -63,7 +63,7 @@ impl<'s> Paths<'s> {
         Paths { format, schemas }
     }
 
-    pub(super) fn of_rows<'a>(mut self, rows: impl Iterator<Item = &'a Row<'a>>) -> Map<String, Value> {
+    pub(super) fn build<'a>(mut self, rows: impl Iterator<Item = &'a Row<'a>>) -> Map<String, Value> {
         let mut paths = Map::new();
         let mut groups = BTreeSet::new();
         // Every client expects these, whether an operation refers to them or not.
@@ -310,11 +310,7 @@ impl<'s> Paths<'s> {
             let schema = self.format.reference(name);
             match self.format {
                 Format::V3 => {
-                    let content: Map<String, Value> = takes
-                        .iter()
-                        .map(|kind| ((*kind).to_owned(), json!({"schema": schema})))
-                        .collect();
-                    operation["requestBody"] = json!({"content": content});
+                    operation["requestBody"] = json!({"content": content(takes, &schema)});
                     if required {
                         operation["requestBody"]["required"] = true.into();
                     }
@@ -344,13 +340,7 @@ impl<'s> Paths<'s> {
                 let schema = self.format.reference(name);
                 match self.format {
                     Format::V2 => response["schema"] = schema,
-                    Format::V3 => {
-                        let content: Map<String, Value> = types
-                            .iter()
-                            .map(|kind| ((*kind).to_owned(), json!({"schema": schema})))
-                            .collect();
-                        response["content"] = content.into();
-                    }
+                    Format::V3 => response["content"] = content(types, &schema),
                 }
             }
             responses[*code] = response;
@@ -376,6 +366,14 @@ impl<'s> Paths<'s> {
         }
         parameter
     }
+}
+
+/// Returns the `content` of a request or a response in version 3.
+fn content(media_types: &[&str], schema: &Value) -> Value {
+    media_types
+        .iter()
+        .map(|it| (*it, json!({"schema": schema})))
+        .collect()
 }
 
 /// Adds parameters to an operation. An empty list is left out, because Go's types would not write it back.

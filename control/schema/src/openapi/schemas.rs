@@ -85,12 +85,12 @@ impl Schemas {
                 }
             }
         }
-        let texts = Texts::of(&self.wanted);
+        let descriptions = Descriptions::for_types(&self.wanted);
         let mut schemas = self.custom;
         for name in &self.wanted {
             let schema = match types.named(name) {
-                Some(of) => object(of, self.format, &texts),
-                None => special(name, self.format, &texts),
+                Some(of) => object(of, self.format, &descriptions),
+                None => special(name, self.format, &descriptions),
             };
             schemas.insert((*name).to_owned(), schema);
         }
@@ -99,10 +99,10 @@ impl Schemas {
 }
 
 /// The descriptions of types and fields.
-struct Texts(Map<String, Value>);
+struct Descriptions(Map<String, Value>);
 
-impl Texts {
-    fn of(wanted: &BTreeSet<&'static str>) -> Texts {
+impl Descriptions {
+    fn for_types(wanted: &BTreeSet<&'static str>) -> Descriptions {
         let mut generator = SchemaGenerator::new(SchemaSettings::draft2020_12());
         // A document of custom kinds has no built-in kind that leads to the metadata.
         generator.subschema_for::<ObjectMeta>();
@@ -112,14 +112,14 @@ impl Texts {
                 describe(&mut generator);
             }
         }
-        Texts(generator.take_definitions(false).into_iter().collect())
+        Descriptions(generator.take_definitions(false).into_iter().collect())
     }
 
-    fn of_type(&self, name: &str) -> Option<&str> {
+    fn type_description(&self, name: &str) -> Option<&str> {
         self.0.get(name)?.get("description")?.as_str()
     }
 
-    fn of_field(&self, of: &Struct, field: &str) -> Option<&str> {
+    fn field_description(&self, of: &Struct, field: &str) -> Option<&str> {
         self.0
             .get(of.name)?
             .get("properties")?
@@ -152,7 +152,7 @@ fn special_name(shape: Shape) -> Option<&'static str> {
     }
 }
 
-fn special(name: &str, format: Format, texts: &Texts) -> Value {
+fn special(name: &str, format: Format, descriptions: &Descriptions) -> Value {
     let mut schema = match (name, format) {
         (QUANTITY, Format::V3) => json!({"oneOf": [{"type": "string"}, {"type": "number"}]}),
         (QUANTITY, Format::V2) => json!({"type": "string"}),
@@ -165,15 +165,15 @@ fn special(name: &str, format: Format, texts: &Texts) -> Value {
         (name, _) if name.contains(".apiextensions.") => json!({}),
         _ => json!({"type": "object"}),
     };
-    if let Some(text) = texts.of_type(name) {
+    if let Some(text) = descriptions.type_description(name) {
         schema["description"] = text.into();
     }
     schema
 }
 
-fn object(of: &'static Struct, format: Format, texts: &Texts) -> Value {
+fn object(of: &'static Struct, format: Format, descriptions: &Descriptions) -> Value {
     let mut schema = Map::new();
-    if let Some(text) = texts.of_type(of.name) {
+    if let Some(text) = descriptions.type_description(of.name) {
         schema.insert("description".into(), text.into());
     } else if let Some(kind) = of.go_name().strip_suffix("List") {
         schema.insert(
@@ -186,7 +186,7 @@ fn object(of: &'static Struct, format: Format, texts: &Texts) -> Value {
         let properties = of
             .fields
             .iter()
-            .map(|field| (field.name.to_owned(), property(of, field, format, texts)));
+            .map(|field| (field.name.to_owned(), property(of, field, format, descriptions)));
         schema.insert("properties".into(), Value::Object(properties.collect()));
     }
     let required: Vec<_> = of
@@ -208,10 +208,13 @@ fn object(of: &'static Struct, format: Format, texts: &Texts) -> Value {
     Value::Object(schema)
 }
 
-fn property(of: &Struct, field: &Field, format: Format, texts: &Texts) -> Value {
+fn property(of: &Struct, field: &Field, format: Format, descriptions: &Descriptions) -> Value {
     let mut schema = value(field.shape, format);
     let mut extra = BTreeMap::new();
-    if let Some(text) = texts.of_field(of, field.name).or_else(|| list_text(of, field)) {
+    if let Some(text) = descriptions
+        .field_description(of, field.name)
+        .or_else(|| list_text(of, field))
+    {
         extra.insert("description", Value::from(text));
     }
     let strategy: Vec<&str> = [(MERGE, "merge"), (RETAIN, "retainKeys"), (REPLACE, "replace")]
