@@ -77,10 +77,12 @@ impl<'a> Estimator<'a> {
             },
             Expr::Select(select) => {
                 let operand = self.estimate(&select.operand);
+                if select.test {
+                    return Estimate::new(operand.cost, None);
+                }
                 let field = operand
                     .schema
                     .and_then(|schema| field(schema, &unescape(&select.field)));
-                let field = field.filter(|_| !select.test);
                 Estimate::new(operand.cost.saturating_add(field.is_some().into()), field)
             }
             Expr::List(list) => Estimate {

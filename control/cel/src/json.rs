@@ -196,25 +196,18 @@ impl<'v> Collection<'v> {
     }
 
     fn member(&self, key: &str) -> Option<(&'v Value, Option<&'v dyn Schema>)> {
-        let Some(schema) = self.schema.filter(|_| self.has_fields()) else {
-            let is_escaped = self.schema.is_some_and(|schema| schema.has_escaped_keys());
-            let key = if is_escaped && self.json.get(key).is_none() {
-                unescape(key)
-            } else {
-                Cow::Borrowed(key)
-            };
-            return Some((
-                self.json.get(&*key)?,
-                self.schema.and_then(|schema| schema.values()),
-            ));
-        };
-        let name = if self.json.get(key).is_some() {
-            Cow::Borrowed(key)
-        } else {
+        let has_fields = self.has_fields();
+        let is_escaped = has_fields || self.schema.is_some_and(|schema| schema.has_escaped_keys());
+        let name = if is_escaped && self.json.get(key).is_none() {
             unescape(key)
+        } else {
+            Cow::Borrowed(key)
         };
-        let member = self.json.get(&*name).filter(|member| !member.is_null())?;
-        Some((member, schema.property(&name)))
+        let member = self.json.get(&*name)?;
+        match self.schema {
+            Some(schema) if has_fields => (!member.is_null()).then(|| (member, schema.property(&name))),
+            schema => Some((member, schema.and_then(|schema| schema.values()))),
+        }
     }
 
     fn child(&self, key: &dyn Val) -> Result<Box<dyn Val + 'v>, ExecutionError> {

@@ -229,7 +229,9 @@ pub trait Strategy: Send + Sync + 'static {
     }
 
     /// Printer columns; the first is the name, but for events.
-    fn columns(&self) -> &'static [Column];
+    fn columns(&self) -> &'static [Column] {
+        &[print::NAME, print::CREATED]
+    }
 
     /// The columns that follow [`columns`](Self::columns), from the definition of a custom resource.
     fn additional_columns(&self) -> &[Column<String>] {
@@ -237,7 +239,14 @@ pub trait Strategy: Send + Sync + 'static {
     }
 
     /// The cells of one row, one per column. `now` in seconds since the epoch.
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value>;
+    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+        print::row(self.columns(), object, now, self.own_cells(object, now))
+    }
+
+    /// The [`cells`](Self::cells) other than the name, the age and the time of creation.
+    fn own_cells(&self, _object: &Value, _now: i64) -> Vec<Value> {
+        Vec::new()
+    }
 
     /// Grace period for a delete when the client gives none; `None`: deleted at once.
     fn default_grace_seconds(&self, _object: &Value) -> Option<i64> {

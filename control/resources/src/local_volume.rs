@@ -2,6 +2,7 @@
 //! share.
 
 use serde_json::Value;
+use skiff_objects::Conditions as _;
 pub use skiff_protocol::names::local_volume::{CREATED, FINALIZER, NODE_LABEL, PROVISIONER, VOLUME_DIR};
 use skiff_protocol::volume::{Origin, PLACEMENT, Placement};
 
@@ -29,11 +30,9 @@ pub fn placement(volume: &Value) -> Option<Placement> {
 /// Returns the placement of a claim's volume if a drain of `node` tries to move the volume with its pod. The
 /// eviction and the dashboard's preview both ask this.
 pub fn placement_to_move(node: &Value, claim: &Value, volume: &Value) -> Option<Placement> {
-    let mut conditions = value::list(node, "status.conditions").iter();
-    let is_ready = conditions.any(|it| it["type"] == "Ready" && it["status"] == "True");
     let is_bound = value::text(volume, "spec.claimRef.uid") == value::text(claim, "metadata.uid");
     let is_here = volume["metadata"]["labels"][NODE_LABEL] == value::text(node, "metadata.name");
-    if !(is_ready && is_bound && is_here) {
+    if !(node.is_ready() && is_bound && is_here) {
         return None;
     }
     // The controller moves no volume whose placement is invalid.

@@ -11,10 +11,7 @@ const MAX: usize = 63;
 /// `base` and five random characters, `base` shortened so that the whole has at most 63. The caller tries
 /// again when the name is taken.
 pub fn generate(base: &str) -> String {
-    let mut end = base.len().min(MAX - SUFFIX);
-    while !base.is_char_boundary(end) {
-        end -= 1;
-    }
+    let end = base.floor_char_boundary(MAX - SUFFIX);
     let mut rng = rand::rng();
     let suffix = (0..SUFFIX).map(|_| char::from(ALPHABET[rng.random_range(0..ALPHABET.len())]));
     base[..end].chars().chain(suffix).collect()

@@ -1,5 +1,7 @@
 //! Printer columns and cells that several kinds share.
 
+use std::borrow::Borrow;
+
 use serde_json::Value;
 
 use crate::{
@@ -36,20 +38,30 @@ pub(crate) const NAME: Column = Column {
 /// The age of the object.
 pub(crate) const AGE: Column = column("Age", "string", "How long ago the object was created.");
 
-/// Kinds without columns of their own.
-pub(crate) const PLAIN: &[Column] = &[NAME, column("Created At", "date", "When the object was created.")];
+/// The time of creation.
+pub(crate) const CREATED: Column = column("Created At", "date", "When the object was created.");
 
-/// Cells for [`PLAIN`].
-pub(crate) fn plain(object: &Value) -> Vec<Value> {
-    vec![name(object), text(object, "metadata.creationTimestamp").into()]
+/// Returns a row of `columns`: the name, the age and the time of creation, with `own` in the other places.
+pub(crate) fn row(columns: &[Column], object: &Value, now: i64, own: Vec<Value>) -> Vec<Value> {
+    let created = text(object, "metadata.creationTimestamp");
+    let mut own = own.into_iter();
+    let cell = |column: &Column| match column.name {
+        name if name == NAME.name => Some(text(object, "metadata.name").into()),
+        name if name == AGE.name => Some(age::since(created, now).into()),
+        name if name == CREATED.name => Some(created.into()),
+        _ => own.next(),
+    };
+    let mut row: Vec<_> = columns.iter().filter_map(cell).collect();
+    row.extend(own);
+    row
 }
 
-pub(crate) fn name(object: &Value) -> Value {
-    text(object, "metadata.name").into()
-}
-
-pub(crate) fn age(object: &Value, now: i64) -> Value {
-    age::since(text(object, "metadata.creationTimestamp"), now).into()
+/// Joins items with commas, or returns `none` without any.
+pub(crate) fn join_or(items: &[impl Borrow<str>], none: &str) -> String {
+    if items.is_empty() {
+        return none.to_owned();
+    }
+    items.join(",")
 }
 
 /// The string at a path as a cell, or `other` when empty.
@@ -62,17 +74,11 @@ pub(crate) fn text_or(object: &Value, path: &str, other: &str) -> Value {
 
 /// `a=1,b=2` or `<none>`.
 pub(crate) fn labels(map: Option<&Value>) -> String {
-    let Some(map) = map else {
-        return "<none>".to_owned();
-    };
-    let mut pairs: Vec<String> = entries(map, "")
+    let mut pairs: Vec<String> = entries(map.unwrap_or(&Value::Null), "")
         .map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default()))
         .collect();
-    if pairs.is_empty() {
-        return "<none>".to_owned();
-    }
     pairs.sort_unstable();
-    pairs.join(",")
+    join_or(&pairs, "<none>")
 }
 
 /// A LabelSelector object as text, `<none>` when it selects everything or is absent.
@@ -99,11 +105,8 @@ pub(crate) fn containers(pod_spec: Option<&Value>) -> (String, String) {
 
 /// The string at `path` in each item, joined by commas, or `none` without items.
 pub(crate) fn joined(items: &[Value], path: &str, none: &str) -> Value {
-    if items.is_empty() {
-        return none.into();
-    }
     let texts: Vec<&str> = items.iter().map(|item| text(item, path)).collect();
-    texts.join(",").into()
+    join_or(&texts, none).into()
 }
 
 /// At most three of a list, and how many more there are.
@@ -112,10 +115,7 @@ pub(crate) fn first_three(items: &[String], none: &str) -> String {
     if items.len() > SHOWN {
         return format!("{} + {} more...", items[..SHOWN].join(","), items.len() - SHOWN);
     }
-    if items.is_empty() {
-        return none.to_owned();
-    }
-    items.join(",")
+    join_or(items, none)
 }
 
 /// `address:port`, with brackets around an IPv6 address.

@@ -25,19 +25,24 @@ pub(crate) fn each<'a>(
     }
 }
 
-/// Returns the advice for a deprecated node label.
-pub(crate) fn node_label(key: &str) -> Option<String> {
-    let (since, instead) = match key {
+/// Returns the version that deprecated a beta node label, and the label's successor.
+pub(crate) fn beta_label(key: &str) -> Option<(&'static str, &'static str)> {
+    Some(match key {
         "beta.kubernetes.io/arch" => ("v1.14", "kubernetes.io/arch"),
         "beta.kubernetes.io/os" => ("v1.14", "kubernetes.io/os"),
         "failure-domain.beta.kubernetes.io/region" => ("v1.17", "topology.kubernetes.io/region"),
         "failure-domain.beta.kubernetes.io/zone" => ("v1.17", "topology.kubernetes.io/zone"),
         "beta.kubernetes.io/instance-type" => ("v1.17", "node.kubernetes.io/instance-type"),
-        "node-role.kubernetes.io/master" => {
-            return Some("use \"node-role.kubernetes.io/control-plane\" instead".into());
-        }
         _ => return None,
-    };
+    })
+}
+
+/// Returns the advice for a deprecated node label.
+pub(crate) fn node_label(key: &str) -> Option<String> {
+    if key == "node-role.kubernetes.io/master" {
+        return Some("use \"node-role.kubernetes.io/control-plane\" instead".into());
+    }
+    let (since, instead) = beta_label(key)?;
     Some(format!("deprecated since {since}; use {instead:?} instead"))
 }
 

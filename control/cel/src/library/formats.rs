@@ -50,7 +50,7 @@ fn named<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
 
 /// The faults of a string, or `optional.none()` if it has none.
 fn validate<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
-    let Opaque::Format(name) = Opaque::of(&*args[0])? else {
+    let Opaque::Format(name) = Opaque::downcast(&*args[0])? else {
         return Err(no_overload());
     };
     let faults = faults(name, as_str(&*args[1])?)?;

@@ -28,7 +28,7 @@ pub(crate) enum Opaque {
 }
 
 impl Opaque {
-    pub(super) fn of<'b>(value: &'b (dyn Val + '_)) -> Result<&'b Self, ExecutionError> {
+    pub(super) fn downcast<'b>(value: &'b (dyn Val + '_)) -> Result<&'b Self, ExecutionError> {
         value
             .as_any()
             .and_then(|any| any.downcast_ref())
@@ -65,7 +65,7 @@ impl Val for Opaque {
     }
 
     fn equals(&self, other: &dyn Val) -> bool {
-        Self::of(other).is_ok_and(|other| self == other)
+        Self::downcast(other).is_ok_and(|other| self == other)
     }
 
     fn clone_as_boxed<'v>(&self) -> Box<dyn Val + 'v>

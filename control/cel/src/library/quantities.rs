@@ -49,7 +49,7 @@ pub(super) const FUNCTIONS: &[Overload] = &[
 ];
 
 fn quantity(value: &dyn Val) -> Result<Quantity, ExecutionError> {
-    if let Opaque::Quantity(quantity) = Opaque::of(value)? {
+    if let Opaque::Quantity(quantity) = Opaque::downcast(value)? {
         Ok(*quantity)
     } else {
         Err(no_overload())
@@ -70,7 +70,7 @@ fn sign<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
 }
 
 fn version<'b>(value: &'b (dyn Val + '_)) -> Result<&'b Version, ExecutionError> {
-    if let Opaque::Semver(version) = Opaque::of(value)? {
+    if let Opaque::Semver(version) = Opaque::downcast(value)? {
         Ok(version)
     } else {
         Err(no_overload())
@@ -101,7 +101,7 @@ fn parse_version(args: &[CowVal<'_, '_>]) -> Result<Version, ExecutionError> {
 }
 
 fn compare(a: &dyn Val, b: &dyn Val) -> Result<Ordering, ExecutionError> {
-    match (Opaque::of(a)?, Opaque::of(b)?) {
+    match (Opaque::downcast(a)?, Opaque::downcast(b)?) {
         (Opaque::Quantity(a), Opaque::Quantity(b)) => Ok(a.cmp(b)),
         (Opaque::Semver(a), Opaque::Semver(b)) => Ok(a.cmp(b)),
         _ => Err(no_overload()),

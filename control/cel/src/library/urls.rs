@@ -36,7 +36,7 @@ pub(super) const FUNCTIONS: &[Overload] = &[
 ];
 
 fn url<'b>(value: &'b (dyn Val + '_)) -> Result<&'b Url, ExecutionError> {
-    if let Opaque::Url(url) = Opaque::of(value)? {
+    if let Opaque::Url(url) = Opaque::downcast(value)? {
         Ok(url)
     } else {
         Err(no_overload())

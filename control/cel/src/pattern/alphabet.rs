@@ -25,7 +25,7 @@ pub(super) struct Alphabet {
 
 impl Alphabet {
     /// Returns `None` for a pattern without a large class, or with more sets than [`Membership`] has bits.
-    pub fn of(hir: &Hir) -> Option<Self> {
+    pub fn for_pattern(hir: &Hir) -> Option<Self> {
         let mut sets = BTreeSet::new();
         collect_sets(hir, &mut sets)?;
         if sets.iter().all(|set| set.len() < LARGE_CLASS_RANGES) {

@@ -42,7 +42,7 @@ impl Pattern {
     pub(crate) fn new(pattern: &str, max_bytes: usize) -> Result<Self, Error> {
         let translated = translate(pattern);
         let hir = parse(&translated)?;
-        let alphabet = Alphabet::of(&hir);
+        let alphabet = Alphabet::for_pattern(&hir);
         let max_bytes = max_bytes
             .checked_sub(alphabet.as_ref().map_or(0, Alphabet::bytes))
             .ok_or(Error::TooLarge)?;

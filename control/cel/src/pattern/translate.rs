@@ -73,9 +73,9 @@ fn escape(out: &mut String, rest: &mut &str) -> bool {
     }
     if "pPx".contains(c) && rest.starts_with('{') {
         let end = rest.find('}').map_or(rest.len(), |end| end + 1);
-        match rest[..end].strip_prefix("{^").filter(|_| c != 'x') {
-            Some(name) => out.extend(["{", name]),
-            None => out.push_str(&rest[..end]),
+        match rest[..end].strip_prefix("{^") {
+            Some(name) if c != 'x' => out.extend(["{", name]),
+            _ => out.push_str(&rest[..end]),
         }
         *rest = &rest[end..];
     }

@@ -40,10 +40,10 @@ pub(super) fn type_of(schema: &Value) -> Option<Type<'_>> {
 /// Returns the type of an object's property. A resource's own `metadata` counts only if it declares all of
 /// [`RESOURCE`].
 pub(super) fn property<'a>(schema: &'a Value, is_resource: bool, name: &str) -> Option<Type<'a>> {
-    let implicit = RESOURCE["properties"]
-        .get(name)
-        .filter(|_| is_resource && !declares(schema, &RESOURCE));
-    type_of(implicit.unwrap_or(&schema["properties"][name]))
+    match RESOURCE["properties"].get(name) {
+        Some(implicit) if is_resource && !declares(schema, &RESOURCE) => type_of(implicit),
+        _ => type_of(&schema["properties"][name]),
+    }
 }
 
 fn declares(schema: &Value, wanted: &Value) -> bool {

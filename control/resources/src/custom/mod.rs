@@ -75,9 +75,10 @@ pub fn resources(crd: &Value) -> Vec<Arc<Resource>> {
             .iter()
             .map(|version| (api_version(version), compile(version)))
             .collect(),
-        webhook: get(crd, "spec.conversion.webhook")
-            .filter(|_| text(crd, "spec.conversion.strategy") == "Webhook")
-            .cloned(),
+        webhook: match text(crd, "spec.conversion.strategy") {
+            "Webhook" => get(crd, "spec.conversion.webhook").cloned(),
+            _ => None,
+        },
     });
     let names = &crd["status"]["acceptedNames"];
     let name = |field| Cow::Owned(text(names, field).to_owned());

@@ -8,7 +8,7 @@ use skiff_schema::structural::Structural;
 use super::{columns::Columns, validate::Validator};
 use crate::{
     Column, Part, ScalePaths, Strategy, meta,
-    print::{self, NAME},
+    print::NAME,
     validate::{
         Errors, Path,
         meta::{self as metadata, Scope},
@@ -161,10 +161,8 @@ impl Strategy for CustomStrategy {
         &self.columns.definitions
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
-        std::iter::once(print::name(object))
-            .chain(self.columns.cells(object, now))
-            .collect()
+    fn own_cells(&self, object: &Value, now: i64) -> Vec<Value> {
+        self.columns.cells(object, now).collect()
     }
 
     fn scale(&self) -> Option<ScalePaths<'_>> {

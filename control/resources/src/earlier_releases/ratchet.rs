@@ -54,9 +54,9 @@ fn without_stored(
     // Stored errors are counted, so that one of them does not excuse new copies of itself.
     let mut stored: HashMap<Fault<'_>, usize> = HashMap::new();
     for error in strategy.validate_update(part, old, old) {
-        *stored.entry(Fault::of(&error, old)).or_default() += 1;
+        *stored.entry(Fault::new(&error, old)).or_default() += 1;
     }
-    errors.retain(|error| match stored.get_mut(&Fault::of(error, new)) {
+    errors.retain(|error| match stored.get_mut(&Fault::new(error, new)) {
         Some(count) if *count > 0 && error.field != OPERATION => {
             *count -= 1;
             false
@@ -85,7 +85,7 @@ struct Fault<'a> {
 }
 
 impl<'a> Fault<'a> {
-    fn of(error: &FieldError, object: &'a Value) -> Self {
+    fn new(error: &FieldError, object: &'a Value) -> Self {
         let value = steps(&error.field).try_fold(object, |value, step| match value {
             Value::Array(items) => items.get(step.parse::<usize>().ok()?),
             _ => value.get(step),

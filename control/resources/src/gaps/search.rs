@@ -87,7 +87,7 @@ struct Plan {
 static PLANS: LazyLock<HashMap<&'static str, Arc<Plan>>> = LazyLock::new(|| {
     let mut plans = HashMap::new();
     for kind in crate::table().iter().filter_map(|resource| resource.schema.ty()) {
-        Plan::of(kind, &mut plans);
+        Plan::for_type(kind, &mut plans);
     }
     let with_gaps = plans.into_iter().filter_map(|(name, plan)| Some((name, plan?)));
     with_gaps.collect()
@@ -95,7 +95,7 @@ static PLANS: LazyLock<HashMap<&'static str, Arc<Plan>>> = LazyLock::new(|| {
 
 impl Plan {
     /// Returns the plan of a type, or `None` if it has no gaps. `known` collects the results.
-    fn of(of: Type, known: &mut HashMap<&'static str, Option<Arc<Self>>>) -> Option<Arc<Self>> {
+    fn for_type(of: Type, known: &mut HashMap<&'static str, Option<Arc<Self>>>) -> Option<Arc<Self>> {
         let name = of.name();
         if let Some(plan) = known.get(name) {
             return plan.clone();
@@ -108,7 +108,7 @@ impl Plan {
             .collect();
         let below: Vec<_> = of
             .members()
-            .filter_map(|member| Some((member, Self::of(member.of?, known)?)))
+            .filter_map(|member| Some((member, Self::for_type(member.of?, known)?)))
             .collect();
         if subjects.is_empty() && below.is_empty() {
             return None;

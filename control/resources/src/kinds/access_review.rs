@@ -2,9 +2,8 @@
 
 use serde_json::Value;
 
-use super::review::VirtualKind;
 use crate::{
-    Column, Strategy,
+    Strategy,
     validate::{Errors, Path, fields, labels},
     value::{entries, has, text},
 };
@@ -73,14 +72,6 @@ impl Strategy for AccessReview {
                 }
             },
         );
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        VirtualKind.columns()
-    }
-
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
-        VirtualKind.cells(object, now)
     }
 }
 

@@ -1,10 +1,11 @@
 //! APIService: a group and version that another server serves.
 
 use serde_json::Value;
+use skiff_objects::Conditions as _;
 
 use crate::{
     Column, Part, Strategy, meta,
-    print::{self, AGE, NAME, column},
+    print::{AGE, NAME, column},
     validate::{self, Errors, Path, meta::Scope, names},
     value::{flag, get, get_mut, int, list, set_default, text},
 };
@@ -17,8 +18,7 @@ pub fn is_built_in(group: &str, version: &str) -> bool {
 
 /// The `Available` condition of an APIService.
 pub fn available(object: &Value) -> Option<&Value> {
-    let mut conditions = list(object, "status.conditions").iter();
-    conditions.find(|condition| condition["type"] == "Available")
+    object.condition("Available")
 }
 
 pub(crate) struct ApiService;
@@ -61,7 +61,7 @@ impl Strategy for ApiService {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let service = match get(object, "spec.service") {
             Some(service) => format!("{}/{}", text(service, "namespace"), text(service, "name")),
             None => "Local".to_owned(),
@@ -71,12 +71,7 @@ impl Strategy for ApiService {
             Some((status, reason)) if status == "True" || reason.is_empty() => status.to_owned(),
             Some((status, reason)) => format!("{status} ({reason})"),
         };
-        vec![
-            print::name(object),
-            service.into(),
-            state.into(),
-            print::age(object, now),
-        ]
+        vec![service.into(), state.into()]
     }
 }
 

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::{
     Column, Strategy,
-    print::{self, NAME, column},
+    print::{NAME, column},
     value::{list, text},
 };
 
@@ -22,11 +22,10 @@ impl Strategy for ComponentStatus {
         }
     }
 
-    fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let condition = list(object, "conditions").first().unwrap_or(&Value::Null);
         let is_healthy = condition["status"] == "True";
         vec![
-            print::name(object),
             if is_healthy { "Healthy" } else { "Unhealthy" }.into(),
             text(condition, "message").into(),
             text(condition, "error").into(),

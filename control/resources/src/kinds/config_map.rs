@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::{
     Column, Part, Strategy,
-    print::{self, AGE, NAME, column},
+    print::{AGE, NAME, column},
     validate::{
         Errors, MAX_DATA, Path,
         meta::{self, Scope},
@@ -42,7 +42,7 @@ pub(super) fn files(errors: &mut Errors, object: &Value, field: &'static str, fo
 }
 
 /// Refuses changes to an object that is `immutable`.
-pub(super) fn frozen(errors: &mut Errors, new: &Value, old: &Value, fields: &[&'static str]) {
+pub(super) fn check_immutable(errors: &mut Errors, new: &Value, old: &Value, fields: &[&'static str]) {
     if !flag(old, "immutable") {
         return;
     }
@@ -79,7 +79,7 @@ impl Strategy for ConfigMap {
 
     fn check_update(&self, errors: &mut Errors, _part: Part, new: &Value, old: &Value) {
         meta::update(errors, new, old);
-        frozen(errors, new, old, &["data", "binaryData"]);
+        check_immutable(errors, new, old, &["data", "binaryData"]);
         errors.append(self.validate(new));
     }
 
@@ -88,8 +88,8 @@ impl Strategy for ConfigMap {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let count = entries(object, "data").count() + entries(object, "binaryData").count();
-        vec![print::name(object), count.into(), print::age(object, now)]
+        vec![count.into()]
     }
 }

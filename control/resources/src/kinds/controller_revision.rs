@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::{
     Column, Part, Strategy,
-    print::{self, AGE, NAME, column},
+    print::{AGE, NAME, column},
     validate::{
         Errors, Path,
         meta::{self as metadata, Scope},
@@ -46,7 +46,7 @@ impl Strategy for ControllerRevision {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let controller = list(object, "metadata.ownerReferences")
             .iter()
             .find(|o| flag(o, "controller"))
@@ -62,10 +62,8 @@ impl Strategy for ControllerRevision {
                 },
             );
         vec![
-            print::name(object),
             controller.into(),
             get(object, "revision").cloned().unwrap_or(0.into()),
-            print::age(object, now),
         ]
     }
 }

@@ -106,8 +106,7 @@ pub(crate) const STORAGE_CAPACITY: DeclaredStrategy = DeclaredStrategy {
         }
     },
     immutable: &["nodeTopology", "storageClassName"],
-    columns: print::PLAIN,
-    cells: |object| vec![text(object, "metadata.creationTimestamp").into()],
+    columns: &[NAME, print::CREATED],
     ..DeclaredStrategy::NAMESPACED
 };
 

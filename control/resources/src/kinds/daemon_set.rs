@@ -64,9 +64,7 @@ impl Strategy for DaemonSet {
                 set_default(rolling, "maxSurge", 0);
             }
         }
-        if let Some(template) = get_mut(spec, "template") {
-            pod::defaults::template(template);
-        }
+        pod::defaults::template(spec);
     }
 
     fn prepare_create(&self, object: &mut Value) {
@@ -147,18 +145,16 @@ impl Strategy for DaemonSet {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let number = |path| int(object, path).unwrap_or_default().into();
         let (names, images) = print::containers(get(object, "spec.template.spec"));
         vec![
-            print::name(object),
             number("status.desiredNumberScheduled"),
             number("status.currentNumberScheduled"),
             number("status.numberReady"),
             number("status.updatedNumberScheduled"),
             number("status.numberAvailable"),
             print::labels(get(object, "spec.template.spec.nodeSelector")).into(),
-            print::age(object, now),
             names.into(),
             images.into(),
             print::label_selector(get(object, "spec.selector")).into(),

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::{
     Column, Part, Strategy, meta,
-    print::{self, AGE, NAME},
+    print::{AGE, NAME},
     validate::{
         Errors,
         meta::{self as metadata, NameRule, Scope},
@@ -146,12 +146,7 @@ impl Strategy for DeclaredStrategy {
         self.columns
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
-        let mut cells = vec![print::name(object)];
-        cells.extend((self.cells)(object));
-        if let Some(at) = self.columns.iter().position(|column| column.name == AGE.name) {
-            cells.insert(at.min(cells.len()), print::age(object, now));
-        }
-        cells
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
+        (self.cells)(object)
     }
 }

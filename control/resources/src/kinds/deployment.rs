@@ -43,9 +43,7 @@ impl Strategy for Deployment {
                     set_default(rolling, "maxSurge", "25%");
                 }
             }
-            if let Some(template) = get_mut(spec, "template") {
-                pod::defaults::template(template);
-            }
+            pod::defaults::template(spec);
         }
     }
 
@@ -112,17 +110,15 @@ impl Strategy for Deployment {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let status = |field: &str| int(object, &format!("status.{field}")).unwrap_or_default();
         let wanted = int(object, "spec.replicas").unwrap_or_default();
         let (names, images) = print::containers(get(object, "spec.template.spec"));
         let selector = LabelSelector::from_object(get(object, "spec.selector")).unwrap_or_default();
         vec![
-            print::name(object),
             format!("{}/{wanted}", status("readyReplicas")).into(),
             status("updatedReplicas").into(),
             status("availableReplicas").into(),
-            print::age(object, now),
             names.into(),
             images.into(),
             selector.to_string().into(),

@@ -73,7 +73,7 @@ impl Strategy for EndpointSlice {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let ports: Vec<String> = list(object, "ports")
             .iter()
             .map(|p| match int(p, "port") {
@@ -88,11 +88,9 @@ impl Strategy for EndpointSlice {
             .filter_map(|a| a.as_str().map(str::to_owned))
             .collect();
         vec![
-            print::name(object),
             text(object, "addressType").into(),
             unset(print::first_three(&ports, "")).into(),
             unset(print::first_three(&addresses, "")).into(),
-            print::age(object, now),
         ]
     }
 }

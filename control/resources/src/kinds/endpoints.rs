@@ -36,22 +36,11 @@ impl Strategy for Endpoints {
                 errors.required(&path, "must specify `addresses` or `notReadyAddresses`");
             }
             for field in ["addresses", "notReadyAddresses"] {
-                let at = path.field(field);
-                for (i, address) in list(subset, field).iter().enumerate() {
-                    let ip = text(address, "ip");
-                    usable_ip(errors, &at.index(i).field("ip"), ip);
-                    fields::optional_name(
-                        errors,
-                        &at.index(i),
-                        address,
-                        "nodeName",
-                        names::dns1123_subdomain,
-                    );
-                    let host = text(address, "hostname");
-                    if !host.is_empty() {
-                        errors.invalid_each(&at.index(i).field("hostname"), host, names::dns1123_label(host));
-                    }
-                }
+                fields::each(errors, &path, subset, field, |errors, at, address| {
+                    usable_ip(errors, &at.field("ip"), text(address, "ip"));
+                    fields::optional_name(errors, at, address, "nodeName", names::dns1123_subdomain);
+                    fields::name_or_empty(errors, at, address, "hostname", names::dns1123_label);
+                });
             }
             let ports = list(subset, "ports");
             let at = path.field("ports");
@@ -78,7 +67,7 @@ impl Strategy for Endpoints {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let mut found = Vec::new();
         let subsets = list(object, "subsets");
         for subset in subsets {
@@ -93,11 +82,7 @@ impl Strategy for Endpoints {
             }
         }
         let none = if subsets.is_empty() { "<none>" } else { "" };
-        vec![
-            print::name(object),
-            print::first_three(&found, none).into(),
-            print::age(object, now),
-        ]
+        vec![print::first_three(&found, none).into()]
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

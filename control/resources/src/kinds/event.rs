@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 
 use crate::{
     Column, Part, Strategy, age,
-    print::{self, NAME, column, wide},
+    print::{NAME, column, wide},
     validate::{
         Errors, Path,
         meta::{self as metadata, Scope},
@@ -188,7 +188,7 @@ impl Strategy for Event {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, now: i64) -> Vec<Value> {
         let mut converted;
         let object = if self.modern && object.get("regarding").is_some() {
             converted = object.clone();
@@ -228,7 +228,6 @@ impl Strategy for Event {
             text(object, "message").trim().into(),
             first.into(),
             count.into(),
-            print::name(object),
         ]
     }
 }

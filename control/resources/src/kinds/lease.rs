@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::{
     Column, Part, Strategy, meta,
-    print::{self, AGE, NAME, column},
+    print::{AGE, NAME, column},
     validate::{
         Errors, Path, counter, fields,
         meta::{self as metadata, Scope},
@@ -38,12 +38,8 @@ impl Strategy for Lease {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
-        vec![
-            print::name(object),
-            text(object, "spec.holderIdentity").into(),
-            print::age(object, now),
-        ]
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
+        vec![text(object, "spec.holderIdentity").into()]
     }
 }
 

@@ -7,15 +7,14 @@ use serde_json::Value;
 use super::pod::resources;
 
 use crate::{
-    Column, Strategy,
-    print::{self, PLAIN},
+    Strategy,
     quantity::{FORMAT_ERROR, Quantity},
     validate::{
         Errors, Path,
         meta::{self as metadata, Scope},
         names, quantity,
     },
-    value::{entries, get, get_mut, has, list, list_mut, make_object, text},
+    value::{entries, get, has, list, list_mut, text},
 };
 
 pub(crate) struct LimitRange;
@@ -26,15 +25,11 @@ const AMOUNTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimit
 impl Strategy for LimitRange {
     fn default(&self, object: &mut Value) {
         for limit in list_mut(object, "spec.limits") {
-            for field in AMOUNTS {
-                if let Some(amounts) = get_mut(limit, field) {
-                    resources::canonicalize(amounts);
-                }
-            }
+            resources::canonicalize(limit, &AMOUNTS);
             if text(limit, "type") == "Container" {
-                fill(limit, "max", "default");
-                fill(limit, "default", "defaultRequest");
-                fill(limit, "min", "defaultRequest");
+                resources::copy_missing(limit, "max", "default");
+                resources::copy_missing(limit, "default", "defaultRequest");
+                resources::copy_missing(limit, "min", "defaultRequest");
             }
         }
     }
@@ -42,29 +37,6 @@ impl Strategy for LimitRange {
     fn check_create(&self, errors: &mut Errors, object: &Value) {
         metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
         limits(errors, list(object, "spec.limits"));
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        PLAIN
-    }
-
-    fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
-        print::plain(object)
-    }
-}
-
-/// Copies the amounts that `to` lacks.
-fn fill(limit: &mut Value, from: &str, to: &str) {
-    let amounts: Vec<(String, Value)> = entries(limit, from)
-        .map(|(name, amount)| (name.to_owned(), amount.clone()))
-        .collect();
-    if amounts.is_empty() {
-        return;
-    }
-    if let Some(target) = make_object(limit, to) {
-        for (name, amount) in amounts {
-            target.entry(name).or_insert(amount);
-        }
     }
 }
 

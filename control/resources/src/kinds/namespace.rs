@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::{
     Column, Part, Strategy, meta,
-    print::{self, AGE, NAME, column},
+    print::{AGE, NAME, column},
     validate::{
         Errors, Path,
         meta::{self as metadata, Scope},
@@ -98,12 +98,8 @@ impl Strategy for Namespace {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
-        vec![
-            print::name(object),
-            text(object, "status.phase").into(),
-            print::age(object, now),
-        ]
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
+        vec![text(object, "status.phase").into()]
     }
 }
 

@@ -1,15 +1,14 @@
 //! NetworkPolicy.
 
-use ipnet::IpNet;
 use serde_json::{Value, json};
 
 use crate::{
     Column, Part, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{
-        Errors, Path, labels,
+        Errors, Path, cidr, fields, labels,
         meta::{self as metadata, Scope},
-        names, port, port_or_name,
+        names, port, port_or_name, required_text,
     },
     value::{get, int, list, list_mut, set, set_default, text},
     warn,
@@ -84,38 +83,21 @@ impl Strategy for NetworkPolicy {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
-        vec![
-            print::name(object),
-            print::label_selector(get(object, "spec.podSelector")).into(),
-            print::age(object, now),
-        ]
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
+        vec![print::label_selector(get(object, "spec.podSelector")).into()]
     }
 }
 
 fn policy(errors: &mut Errors, object: &Value) {
     metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
     let path = Path::root("spec");
-    labels::selector(
-        errors,
-        &path.field("podSelector"),
-        get(object, "spec.podSelector"),
-    );
-    let empty = json!({});
-    let spec = get(object, "spec").unwrap_or(&empty);
+    let spec = &object["spec"];
+    labels::selector(errors, &path.field("podSelector"), get(spec, "podSelector"));
     for (rules, peers, _) in DIRECTIONS {
-        let rules_path = path.field(rules);
-        for (i, rule) in list(spec, rules).iter().enumerate() {
-            let rule_path = rules_path.index(i);
-            let ports_path = rule_path.field("ports");
-            for (i, port) in list(rule, "ports").iter().enumerate() {
-                policy_port(errors, &ports_path.index(i), port);
-            }
-            let peers_path = rule_path.field(peers);
-            for (i, peer) in list(rule, peers).iter().enumerate() {
-                policy_peer(errors, &peers_path.index(i), peer);
-            }
-        }
+        fields::each(errors, &path, spec, rules, |errors, path, rule| {
+            fields::each(errors, path, rule, "ports", policy_port);
+            fields::each(errors, path, rule, peers, policy_peer);
+        });
     }
     let types = list(spec, "policyTypes");
     let types_path = path.field("policyTypes");
@@ -133,11 +115,7 @@ fn policy(errors: &mut Errors, object: &Value) {
 }
 
 fn policy_port(errors: &mut Errors, path: &Path<'_>, value: &Value) {
-    errors.enumerated(
-        &path.field("protocol"),
-        get(value, "protocol"),
-        &["SCTP", "TCP", "UDP"],
-    );
+    fields::optional_choice(errors, path, value, "protocol", &["SCTP", "TCP", "UDP"]);
     let first = get(value, "port");
     let last = int(value, "endPort");
     if first.is_some() {
@@ -178,23 +156,18 @@ fn policy_peer(errors: &mut Errors, path: &Path<'_>, peer: &Value) {
 }
 
 fn ip_block(errors: &mut Errors, path: &Path<'_>, block: &Value) {
-    const CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
-    let whole = text(block, "cidr");
-    if whole.is_empty() {
-        errors.required(&path.field("cidr"), "");
+    if !required_text(errors, path, block, "cidr") {
         return;
     }
-    let Ok(whole) = whole.parse::<IpNet>() else {
-        errors.invalid(&path.field("cidr"), whole, CIDR);
+    let Some(whole) = cidr(errors, &path.field("cidr"), text(block, "cidr")) else {
         return;
     };
-    let path = path.field("except");
-    for (i, except) in list(block, "except").iter().enumerate() {
-        let text = except.as_str().unwrap_or_default();
-        match text.parse::<IpNet>() {
-            Err(_) => errors.invalid(&path.index(i), text, CIDR),
-            Ok(part) if whole.contains(&part) && part.prefix_len() > whole.prefix_len() => {}
-            Ok(_) => errors.invalid(&path.index(i), text, "must be a strict subset of `cidr`"),
+    fields::each(errors, path, block, "except", |errors, path, except| {
+        let except = text(except, "");
+        if let Some(part) = cidr(errors, path, except)
+            && (!whole.contains(&part) || part.prefix_len() <= whole.prefix_len())
+        {
+            errors.invalid(path, except, "must be a strict subset of `cidr`");
         }
-    }
+    });
 }

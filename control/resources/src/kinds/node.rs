@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use serde_json::Value;
+use skiff_objects::{Conditions as _, NodeFacts as _};
 
 use super::pod::resources;
 
@@ -14,7 +15,7 @@ use crate::{
         meta::{self as metadata, Scope},
         names, one_per_family, quantity,
     },
-    value::{carry, entries, flag, get, get_mut, list, make_object, remove, set, set_default, text},
+    value::{carry, entries, get, get_mut, list, make_object, remove, set, set_default, text},
     warn,
 };
 
@@ -40,11 +41,7 @@ impl Strategy for Node {
             if let Some(capacity) = get(status, "capacity").cloned() {
                 set_default(status, "allocatable", capacity);
             }
-            for field in ["capacity", "allocatable"] {
-                if let Some(amounts) = get_mut(status, field) {
-                    resources::canonicalize(amounts);
-                }
-            }
+            resources::canonicalize(status, &["capacity", "allocatable"]);
         }
     }
 
@@ -66,7 +63,7 @@ impl Strategy for Node {
     }
 
     fn field(&self, object: &Value, path: &str) -> Option<String> {
-        (path == "spec.unschedulable").then(|| flag(object, path).to_string())
+        (path == "spec.unschedulable").then(|| object.is_cordoned().to_string())
     }
 
     fn check_create(&self, errors: &mut Errors, object: &Value) {
@@ -81,14 +78,7 @@ impl Strategy for Node {
         let ranges = Path::root("spec.podCIDRs");
         one_per_family(errors, &ranges, list(object, "spec.podCIDRs"), "", "CIDR");
         for (i, range) in list(object, "spec.podCIDRs").iter().enumerate() {
-            let range = range.as_str().unwrap_or_default();
-            if range.parse::<ipnet::IpNet>().is_err() {
-                errors.invalid(
-                    &ranges.index(i),
-                    range,
-                    "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)",
-                );
-            }
+            crate::validate::cidr(errors, &ranges.index(i), text(range, ""));
         }
         for field in ["capacity", "allocatable"] {
             if let Some(amounts) = get(object, "status").and_then(|s| get(s, field)) {
@@ -159,30 +149,19 @@ impl Strategy for Node {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
-        let ready = list(object, "status.conditions")
-            .iter()
-            .find(|c| text(c, "type") == "Ready");
-        let mut status = match ready {
-            Some(condition) if text(condition, "status") == "True" => "Ready".to_owned(),
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
+        let mut status = match object.condition("Ready") {
+            Some(_) if object.is_ready() => "Ready".to_owned(),
             Some(_) => "NotReady".to_owned(),
             None => "Unknown".to_owned(),
         };
-        if flag(object, "spec.unschedulable") {
+        if object.is_cordoned() {
             status.push_str(",SchedulingDisabled");
         }
-        let address = |kind: &str| -> Value {
-            list(object, "status.addresses")
-                .iter()
-                .find(|a| text(a, "type") == kind)
-                .map_or("<none>", |a| text(a, "address"))
-                .into()
-        };
+        let address = |kind| object.node_addresses(kind).next().unwrap_or("<none>").into();
         vec![
-            print::name(object),
             status.into(),
             roles(object).into(),
-            print::age(object, now),
             text(object, "status.nodeInfo.kubeletVersion").into(),
             address("InternalIP"),
             address("ExternalIP"),
@@ -207,11 +186,7 @@ fn roles(object: &Value) -> String {
         .collect();
     roles.sort_unstable();
     roles.dedup();
-    if roles.is_empty() {
-        "<none>".to_owned()
-    } else {
-        roles.join(",")
-    }
+    print::join_or(&roles, "<none>")
 }
 
 fn taints(errors: &mut Errors, taints: &[Value]) {

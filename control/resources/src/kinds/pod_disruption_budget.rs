@@ -8,7 +8,7 @@ use crate::{
     validate::{
         Errors, Path, count_or_percent, counter, fields, labels,
         meta::{self as metadata, Scope},
-        names, percent,
+        names,
     },
     value::{get, int, list, set},
 };
@@ -63,10 +63,7 @@ impl Strategy for PodDisruptionBudget {
 
     fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {
         meta::separate_status(part, new, old);
-        match part {
-            Part::Status => meta::keep_generation(new, old),
-            _ => meta::count_changes(new, old, &["spec"]),
-        }
+        meta::count_changes(new, old, &["spec"]);
     }
 
     fn check_create(&self, errors: &mut Errors, object: &Value) {
@@ -83,13 +80,7 @@ impl Strategy for PodDisruptionBudget {
         }
         for (field, value) in [("minAvailable", least), ("maxUnavailable", most)] {
             count_or_percent(errors, &path.field(field), value);
-            if percent(value).is_some_and(|p| p > 100) {
-                errors.invalid(
-                    &path.field(field),
-                    value.cloned().unwrap_or_default(),
-                    "must not be greater than 100%",
-                );
-            }
+            super::deployment::at_most_100_percent(errors, &path.field(field), value);
         }
         labels::selector(errors, &path.field("selector"), get(object, "spec.selector"));
         errors.enumerated(
@@ -121,20 +112,18 @@ impl Strategy for PodDisruptionBudget {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let amount = |path| -> Value {
             print::int_or_text(object, path)
                 .unwrap_or_else(|| "N/A".to_owned())
                 .into()
         };
         vec![
-            print::name(object),
             amount("spec.minAvailable"),
             amount("spec.maxUnavailable"),
             int(object, "status.disruptionsAllowed")
                 .unwrap_or_default()
                 .into(),
-            print::age(object, now),
         ]
     }
 }

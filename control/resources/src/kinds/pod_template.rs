@@ -11,7 +11,7 @@ use crate::{
         meta::{self as metadata, Scope},
         names,
     },
-    value::{get, get_mut, make_object},
+    value::{get, make_object},
 };
 
 pub(crate) struct PodTemplate;
@@ -19,9 +19,7 @@ pub(crate) struct PodTemplate;
 impl Strategy for PodTemplate {
     fn default(&self, object: &mut Value) {
         make_object(object, "template.spec");
-        if let Some(template) = get_mut(object, "template") {
-            pod::defaults::template(template);
-        }
+        pod::defaults::template(object);
     }
 
     fn prepare_create(&self, object: &mut Value) {
@@ -51,9 +49,9 @@ impl Strategy for PodTemplate {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let (names, images) = print::containers(get(object, "template.spec"));
         let labels = print::labels(get(object, "template.metadata.labels"));
-        vec![print::name(object), names.into(), images.into(), labels.into()]
+        vec![names.into(), images.into(), labels.into()]
     }
 }

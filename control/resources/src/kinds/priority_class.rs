@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::{
     Column, Part, Strategy, meta,
-    print::{self, AGE, NAME, column},
+    print::{AGE, NAME, column},
     validate::{
         Errors, Path,
         meta::{self as metadata, Scope},
@@ -30,10 +30,6 @@ impl Strategy for PriorityClass {
 
     fn prepare_create(&self, object: &mut Value) {
         meta::first_generation(object);
-    }
-
-    fn prepare_update(&self, _part: Part, new: &mut Value, old: &Value) {
-        meta::keep_generation(new, old);
     }
 
     fn check_create(&self, errors: &mut Errors, object: &Value) {
@@ -89,12 +85,10 @@ impl Strategy for PriorityClass {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         vec![
-            print::name(object),
             int(object, "value").unwrap_or_default().into(),
             flag(object, "globalDefault").into(),
-            print::age(object, now),
             text(object, "preemptionPolicy").into(),
         ]
     }

@@ -4,11 +4,11 @@ use serde_json::Value;
 
 use crate::{
     Column, Part, Strategy,
-    print::{self, AGE, NAME, PLAIN, column, wide},
+    print::{AGE, NAME, column, wide},
     validate::{
-        Errors, Path, labels,
+        Errors, Path, fields, labels,
         meta::{self as metadata, Scope},
-        names,
+        names, required_text,
     },
     value::{get, get_mut, list, list_mut, set_default_text, text},
 };
@@ -45,14 +45,6 @@ impl Strategy for Role {
                 labels::selector(errors, &path.index(i), Some(selector));
             }
         }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        PLAIN
-    }
-
-    fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
-        print::plain(object)
     }
 }
 
@@ -101,7 +93,7 @@ impl Strategy for RoleBinding {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let subjects = |kind: &str| -> Value {
             list(object, "subjects")
                 .iter()
@@ -117,14 +109,12 @@ impl Strategy for RoleBinding {
                 .into()
         };
         vec![
-            print::name(object),
             format!(
                 "{}/{}",
                 text(object, "roleRef.kind"),
                 text(object, "roleRef.name")
             )
             .into(),
-            print::age(object, now),
             subjects("User"),
             subjects("Group"),
             subjects("ServiceAccount"),
@@ -185,52 +175,31 @@ impl Role {
 impl RoleBinding {
     fn role_ref(&self, errors: &mut Errors, object: &Value) {
         let path = Path::root("roleRef");
-        let group = text(object, "roleRef.apiGroup");
-        if group != GROUP {
-            errors.not_supported(&path.field("apiGroup"), group, &[GROUP]);
-        }
+        let role = &object["roleRef"];
+        fields::supported(errors, &path, role, "apiGroup", &[GROUP]);
         let kinds: &[&str] = if self.cluster {
             &["ClusterRole"]
         } else {
             &["Role", "ClusterRole"]
         };
-        let kind = text(object, "roleRef.kind");
-        if !kinds.contains(&kind) {
-            errors.not_supported(&path.field("kind"), kind, kinds);
-        }
-        match text(object, "roleRef.name") {
-            "" => errors.required(&path.field("name"), ""),
-            name => errors.invalid_each(&path.field("name"), name, names::path_segment(name)),
-        }
+        fields::supported(errors, &path, role, "kind", kinds);
+        fields::name(errors, &path, role, "name", names::path_segment);
     }
 }
 
 fn subject(errors: &mut Errors, path: &Path<'_>, subject: &Value, is_cluster_wide: bool) {
-    let name = text(subject, "name");
-    let group = text(subject, "apiGroup");
-    if name.is_empty() {
-        errors.required(&path.field("name"), "");
-    }
-    let kind = text(subject, "kind");
-    match kind {
+    required_text(errors, path, subject, "name");
+    match text(subject, "kind") {
         "ServiceAccount" => {
-            if !name.is_empty() {
-                errors.invalid_each(&path.field("name"), name, names::dns1123_subdomain(name));
-            }
-            if !group.is_empty() {
-                errors.not_supported(&path.field("apiGroup"), group, &[""]);
-            }
+            fields::name_or_empty(errors, path, subject, "name", names::dns1123_subdomain);
+            fields::supported(errors, path, subject, "apiGroup", &[""]);
             // In a RoleBinding it defaults to the binding's own.
-            if is_cluster_wide && text(subject, "namespace").is_empty() {
-                errors.required(&path.field("namespace"), "");
+            if is_cluster_wide {
+                required_text(errors, path, subject, "namespace");
             }
         }
-        "User" | "Group" => {
-            if group != GROUP {
-                errors.not_supported(&path.field("apiGroup"), group, &[GROUP]);
-            }
-        }
-        _ => errors.not_supported(&path.field("kind"), kind, &["ServiceAccount", "User", "Group"]),
+        "User" | "Group" => fields::supported(errors, path, subject, "apiGroup", &[GROUP]),
+        kind => errors.not_supported(&path.field("kind"), kind, &["ServiceAccount", "User", "Group"]),
     }
 }
 

@@ -24,9 +24,7 @@ impl Strategy for ReplicaSet {
         make_object(object, "spec.template.spec");
         if let Some(spec) = get_mut(object, "spec") {
             set_default(spec, "replicas", 1);
-            if let Some(template) = get_mut(spec, "template") {
-                pod::defaults::template(template);
-            }
+            pod::defaults::template(spec);
         }
     }
 
@@ -37,10 +35,7 @@ impl Strategy for ReplicaSet {
 
     fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {
         meta::separate_status(part, new, old);
-        match part {
-            Part::Status => meta::keep_generation(new, old),
-            _ => meta::count_changes(new, old, &["spec"]),
-        }
+        meta::count_changes(new, old, &["spec"]);
     }
 
     fn check_create(&self, errors: &mut Errors, object: &Value) {
@@ -84,8 +79,8 @@ impl Strategy for ReplicaSet {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
-        cells(object, now, print::label_selector(get(object, "spec.selector")))
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
+        cells(object, print::label_selector(get(object, "spec.selector")))
     }
 
     fn scale(&self) -> Option<ScalePaths<'_>> {
@@ -94,15 +89,13 @@ impl Strategy for ReplicaSet {
 }
 
 /// The table row of a ReplicaSet or ReplicationController.
-pub(super) fn cells(object: &Value, now: i64, selector: String) -> Vec<Value> {
+pub(super) fn cells(object: &Value, selector: String) -> Vec<Value> {
     let number = |path| int(object, path).unwrap_or_default().into();
     let (names, images) = print::containers(get(object, "spec.template.spec"));
     vec![
-        print::name(object),
         number("spec.replicas"),
         number("status.replicas"),
         number("status.readyReplicas"),
-        print::age(object, now),
         names.into(),
         images.into(),
         selector.into(),

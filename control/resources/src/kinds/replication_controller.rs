@@ -25,10 +25,10 @@ impl Strategy for ReplicationController {
         make_object(object, "spec");
         if let Some(spec) = get_mut(object, "spec") {
             set_default(spec, "replicas", 1);
-        }
-        if let Some(template) = get_mut(object, "spec.template") {
-            make_object(template, "spec");
-            pod::defaults::template(template);
+            if has(spec, "template") {
+                make_object(spec, "template.spec");
+            }
+            pod::defaults::template(spec);
         }
         const LABELS: &str = "spec.template.metadata.labels";
         for path in ["spec.selector", "metadata.labels"] {
@@ -85,8 +85,8 @@ impl Strategy for ReplicationController {
         ReplicaSet.columns()
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
-        replica_set::cells(object, now, print::labels(get(object, "spec.selector")))
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
+        replica_set::cells(object, print::labels(get(object, "spec.selector")))
     }
 
     fn scale(&self) -> Option<ScalePaths<'_>> {

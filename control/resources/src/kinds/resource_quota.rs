@@ -8,7 +8,7 @@ use super::pod::resources;
 
 use crate::{
     Column, Part, Strategy, meta,
-    print::{self, AGE, NAME, column},
+    print::{AGE, NAME, column},
     validate::{
         Errors, Path,
         meta::{self as metadata, Scope},
@@ -21,11 +21,7 @@ pub(crate) struct ResourceQuota;
 
 impl Strategy for ResourceQuota {
     fn default(&self, object: &mut Value) {
-        for path in ["spec.hard", "status.hard", "status.used"] {
-            if let Some(amounts) = get_mut(object, path) {
-                resources::canonicalize(amounts);
-            }
-        }
+        resources::canonicalize(object, &["spec.hard", "status.hard", "status.used"]);
     }
 
     fn prepare_create(&self, object: &mut Value) {
@@ -84,7 +80,7 @@ impl Strategy for ResourceQuota {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let used = get(object, "status.used");
         let mut hard: Vec<(&str, &Value)> = entries(object, "status.hard").collect();
         hard.sort_unstable_by_key(|(name, _)| *name);
@@ -102,12 +98,7 @@ impl Strategy for ResourceQuota {
                 requests.push(cell);
             }
         }
-        vec![
-            print::name(object),
-            requests.join(", ").into(),
-            limits.join(", ").into(),
-            print::age(object, now),
-        ]
+        vec![requests.join(", ").into(), limits.join(", ").into()]
     }
 }
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::pod::validate::toleration;
 use crate::{
     Column, Part, Strategy,
-    print::{self, AGE, NAME, column},
+    print::{AGE, NAME, column},
     quantity::canonicalize_list,
     validate::{
         Errors, Path, labels,
@@ -58,12 +58,8 @@ impl Strategy for RuntimeClass {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
-        vec![
-            print::name(object),
-            text(object, "handler").into(),
-            print::age(object, now),
-        ]
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
+        vec![text(object, "handler").into()]
     }
 }
 

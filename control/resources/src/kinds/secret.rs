@@ -3,11 +3,11 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::Value;
 
-use super::config_map::{Form, files, frozen};
+use super::config_map::{Form, check_immutable, files};
 
 use crate::{
     Column, Part, Strategy,
-    print::{self, AGE, NAME, column},
+    print::{AGE, NAME, column},
     validate::{
         Errors, MAX_DATA, Path,
         meta::{self as metadata, Scope},
@@ -42,13 +42,13 @@ impl Strategy for Secret {
         if size > MAX_DATA {
             errors.too_long(&Path::root("data"), MAX_DATA);
         }
-        of_type(errors, object);
+        required_content(errors, object);
     }
 
     fn check_update(&self, errors: &mut Errors, _part: Part, new: &Value, old: &Value) {
         metadata::update(errors, new, old);
         errors.immutable_field("type", new, old);
-        frozen(errors, new, old, &["data"]);
+        check_immutable(errors, new, old, &["data"]);
         errors.append(self.validate(new));
     }
 
@@ -71,18 +71,16 @@ impl Strategy for Secret {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         vec![
-            print::name(object),
             text(object, "type").into(),
             entries(object, "data").count().into(),
-            print::age(object, now),
         ]
     }
 }
 
 /// Validates the required content of the known Secret types.
-fn of_type(errors: &mut Errors, object: &Value) {
+fn required_content(errors: &mut Errors, object: &Value) {
     let data = Path::root("data");
     let has = |key: &str| get(object, "data").is_some_and(|d| d.get(key).is_some());
     let need = |errors: &mut Errors, keys: &[&str]| {

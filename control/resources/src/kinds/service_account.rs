@@ -5,7 +5,7 @@ use skiff_support::boolean;
 
 use crate::{
     Column, Part, Strategy, meta,
-    print::{self, AGE, NAME},
+    print::{AGE, NAME},
     validate::{
         Errors,
         meta::{self as metadata, Scope},
@@ -54,9 +54,5 @@ impl Strategy for ServiceAccount {
     fn columns(&self) -> &'static [Column] {
         const COLUMNS: &[Column] = &[NAME, AGE];
         COLUMNS
-    }
-
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
-        vec![print::name(object), print::age(object, now)]
     }
 }

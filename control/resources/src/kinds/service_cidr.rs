@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 
-use ipnet::IpNet;
 use serde_json::Value;
 use skiff_protocol::names::service_cidr::shows_acceptance;
 
@@ -77,18 +76,14 @@ fn ranges(errors: &mut Errors, object: &Value, old: Option<&Value>) {
     }
     let mut is_ipv4 = Vec::new();
     for (i, cidr) in cidrs.iter().map(|cidr| text(cidr, "")).enumerate() {
-        match cidr.parse::<IpNet>() {
-            Ok(range) if range.trunc().to_string() == cidr => is_ipv4.push(range.addr().is_ipv4()),
-            Ok(range) => errors.invalid(
+        match crate::validate::cidr(errors, &path.index(i), cidr) {
+            Some(range) if range.trunc().to_string() == cidr => is_ipv4.push(range.addr().is_ipv4()),
+            Some(range) => errors.invalid(
                 &path.index(i),
                 cidr,
                 &format!("must be in canonical form (\"{}\")", range.trunc()),
             ),
-            Err(_) => errors.invalid(
-                &path.index(i),
-                cidr,
-                "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)",
-            ),
+            None => {}
         }
     }
     if cidrs.is_empty() {

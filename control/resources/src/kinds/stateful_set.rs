@@ -13,7 +13,7 @@ use crate::{
     Column, FieldError, Part, ScalePaths, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{
-        Errors, MAX_ERRORS, Path, count_or_percent, counter,
+        Errors, MAX_ERRORS, Path, count_or_percent, counter, fields,
         meta::{self as metadata, Scope},
         names,
     },
@@ -59,9 +59,7 @@ impl Strategy for StatefulSet {
         if let Some(strategy) = get_mut(spec, "updateStrategy") {
             default_update_strategy(strategy);
         }
-        if let Some(template) = get_mut(spec, "template") {
-            pod::defaults::template(template);
-        }
+        pod::defaults::template(spec);
         for claim in list_mut(spec, "volumeClaimTemplates") {
             set(claim, "apiVersion", "v1");
             set(claim, "kind", "PersistentVolumeClaim");
@@ -86,10 +84,7 @@ impl Strategy for StatefulSet {
         validate_mutable(errors, object);
         let path = Path::root("spec");
         let spec = &object["spec"];
-        let service = text(spec, "serviceName");
-        if !service.is_empty() {
-            errors.invalid_each(&path.field("serviceName"), service, names::dns1123_label(service));
-        }
+        fields::name_or_empty(errors, &path, spec, "serviceName", names::dns1123_label);
         errors.append(claim_template_errors(spec).take(MAX_ERRORS));
     }
 
@@ -149,13 +144,11 @@ impl Strategy for StatefulSet {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let number = |path| int(object, path).unwrap_or_default();
         let (names, images) = print::containers(get(object, "spec.template.spec"));
         vec![
-            print::name(object),
             format!("{}/{}", number("status.readyReplicas"), number("spec.replicas")).into(),
-            print::age(object, now),
             names.into(),
             images.into(),
         ]

@@ -8,9 +8,9 @@ use crate::{
     Column, Part, Strategy,
     print::{self, AGE, NAME, column},
     validate::{
-        Errors, Path,
+        Errors, Path, fields,
         meta::{self, Scope},
-        names, required_text,
+        names,
     },
     value::{entries, flag, get, list, same, set_default, text},
     warn,
@@ -98,17 +98,21 @@ impl Strategy for StorageClass {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
-        let is_default = is_default(|key| object["metadata"]["annotations"][key].as_str());
-        let suffix = if is_default { " (default)" } else { "" };
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         vec![
-            format!("{}{suffix}", text(object, "metadata.name")).into(),
             text(object, "provisioner").into(),
             text(object, "reclaimPolicy").into(),
             text(object, "volumeBindingMode").into(),
             flag(object, "allowVolumeExpansion").into(),
-            print::age(object, now),
         ]
+    }
+
+    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+        let mut row = print::row(self.columns(), object, now, self.own_cells(object, now));
+        if is_default(|key| object["metadata"]["annotations"][key].as_str()) {
+            row[0] = format!("{} (default)", text(object, "metadata.name")).into();
+        }
+        row
     }
 }
 
@@ -137,10 +141,8 @@ fn topologies(errors: &mut Errors, class: &Value) {
         for (i, expression) in list(term, "matchLabelExpressions").iter().enumerate() {
             let at = at.index(i);
             let values = topology_values(errors, &at.field("values"), list(expression, "values"));
+            fields::name(errors, &at, expression, "key", names::qualified_name);
             let key = text(expression, "key");
-            if required_text(errors, &at, expression, "key") {
-                errors.invalid_each(&at.field("key"), key, names::qualified_name(key));
-            }
             if requirements.insert(key, values).is_some() {
                 errors.duplicate(&at.field("key"), key);
             }

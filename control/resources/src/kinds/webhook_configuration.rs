@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::{
     Column, Part, Strategy, meta,
-    print::{self, AGE, NAME, column},
+    print::{AGE, NAME, column},
     validate::{
         Errors, Path, expression, labels,
         meta::{self as metadata, Scope},
@@ -66,12 +66,8 @@ impl Strategy for WebhookConfiguration {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
-        vec![
-            print::name(object),
-            list(object, "webhooks").len().into(),
-            print::age(object, now),
-        ]
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
+        vec![list(object, "webhooks").len().into()]
     }
 }
 

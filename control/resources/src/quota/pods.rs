@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use serde_json::{Value, json};
 use skiff_objects::pod_resources::Amount as _;
+use skiff_objects::{PodFacts as _, containers::init_and_main};
 
 use crate::{
     age,
@@ -36,8 +37,7 @@ pub fn released_at(pod: &Value) -> Option<i64> {
 
 /// Everything but `count/pods`, which also counts the pods that have ended.
 pub(super) fn usage(pod: &Value, now: i64) -> Amounts {
-    let has_ended = matches!(text(pod, "status.phase"), "Succeeded" | "Failed");
-    if has_ended || released_at(pod).is_some_and(|at| at <= now) {
+    if pod.has_ended() || released_at(pod).is_some_and(|at| at <= now) {
         return Amounts::new();
     }
     let spec = json!({
@@ -80,8 +80,11 @@ fn apply_pod_level(sums: &mut Amounts, pod: &Value, path: &str) {
         let is_resizing = is_unseen
             || conditions.any(|c| matches!(text(c, "type"), "PodResizePending" | "PodResizeInProgress"));
         // An amount that the resize adds does not bound the containers yet.
-        let held = applied.get(&name).or(sums.get(&name).filter(|_| is_resizing));
-        let larger = held.map_or(wanted, |held| wanted.max(*held));
+        let larger = match (applied.get(&name), sums.get(&name)) {
+            (Some(held), _) => wanted.max(*held),
+            (None, Some(sum)) if is_resizing => wanted.max(*sum),
+            (None, _) => wanted,
+        };
         sums.insert(name, larger);
     }
 }
@@ -118,9 +121,7 @@ pub(super) fn unspecified<'a>(pod: &Value, limited: impl Iterator<Item = &'a str
         if !matches!(resource, "cpu" | "memory") {
             return None;
         }
-        let containers = list(pod, "spec.containers")
-            .iter()
-            .chain(list(pod, "spec.initContainers"));
+        let containers = init_and_main(&pod["spec"]);
         let without = containers.filter(|container| container["resources"][field][resource].is_null());
         let without: BTreeSet<&str> = without.map(|container| text(container, "name")).collect();
         (!without.is_empty()).then(|| format!("{name} for: {}", Vec::from_iter(without).join(",")))

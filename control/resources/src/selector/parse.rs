@@ -8,36 +8,28 @@ use super::{Operator, Requirement, SelectorError};
 enum Token<'a> {
     End,
     Word(&'a str),
-    Comma,
-    Open,
-    Close,
-    Not,
-    Equals,
-    DoubleEquals,
-    NotEquals,
-    Greater,
-    Less,
+    /// An operator, a comma or a parenthesis.
+    Symbol(&'static str),
 }
 
-impl<'a> Token<'a> {
-    fn text(self) -> &'a str {
+impl Token<'_> {
+    /// Returns the error for this token in a place that takes only `expected`.
+    fn unexpected<T>(self, expected: &str) -> Result<T, SelectorError> {
+        Err(SelectorError(format!(
+            "found '{}', expected: {expected}",
+            self.text()
+        )))
+    }
+
+    fn text(&self) -> &str {
         match self {
             Self::End => "",
-            Self::Word(w) => w,
-            Self::Comma => ",",
-            Self::Open => "(",
-            Self::Close => ")",
-            Self::Not => "!",
-            Self::Equals => "=",
-            Self::DoubleEquals => "==",
-            Self::NotEquals => "!=",
-            Self::Greater => ">",
-            Self::Less => "<",
+            Self::Word(text) | Self::Symbol(text) => text,
         }
     }
 
     fn ends_requirement(self) -> bool {
-        matches!(self, Self::End | Self::Comma)
+        matches!(self, Self::End | Self::Symbol(","))
     }
 }
 
@@ -48,36 +40,22 @@ struct Lexer<'a> {
 impl<'a> Lexer<'a> {
     fn next(&mut self) -> Token<'a> {
         self.rest = self.rest.trim_start_matches([' ', '\t', '\r', '\n']);
-        let (token, length) = match self.rest.as_bytes() {
-            [] => (Token::End, 0),
-            [b'=', b'=', ..] => (Token::DoubleEquals, 2),
-            [b'!', b'=', ..] => (Token::NotEquals, 2),
-            [b'=', ..] => (Token::Equals, 1),
-            [b'!', ..] => (Token::Not, 1),
-            [b'(', ..] => (Token::Open, 1),
-            [b')', ..] => (Token::Close, 1),
-            [b',', ..] => (Token::Comma, 1),
-            [b'>', ..] => (Token::Greater, 1),
-            [b'<', ..] => (Token::Less, 1),
-            _ => {
-                let end = self
-                    .rest
-                    .find(|c: char| "=!(),<> \t\r\n".contains(c))
-                    .unwrap_or(self.rest.len());
-                (Token::Word(&self.rest[..end]), end)
+        let symbols = ["==", "!=", "=", "!", "(", ")", ",", ">", "<"];
+        let token = match symbols.into_iter().find(|symbol| self.rest.starts_with(symbol)) {
+            Some(symbol) => Token::Symbol(symbol),
+            None if self.rest.is_empty() => Token::End,
+            None => {
+                let end = self.rest.find(|c: char| "=!(),<> \t\r\n".contains(c));
+                Token::Word(&self.rest[..end.unwrap_or(self.rest.len())])
             }
         };
-        self.rest = &self.rest[length..];
+        self.rest = &self.rest[token.text().len()..];
         token
     }
 
     fn peek(&self) -> Token<'a> {
         Lexer { rest: self.rest }.next()
     }
-}
-
-fn error<T>(text: String) -> Result<T, SelectorError> {
-    Err(SelectorError(text))
 }
 
 /// All requirements of a selector, in the order written.
@@ -87,47 +65,32 @@ pub(super) fn requirements(text: &str) -> Result<Vec<Requirement>, SelectorError
     loop {
         match lexer.peek() {
             Token::End => return Ok(found),
-            Token::Word(_) | Token::Not => {
+            Token::Word(_) | Token::Symbol("!") => {
                 let requirement = requirement(&mut lexer)
                     .map_err(|e| SelectorError(format!("unable to parse requirement: {}", e.0)))?;
                 found.push(requirement);
                 match lexer.next() {
                     Token::End => return Ok(found),
-                    Token::Comma => match lexer.peek() {
-                        Token::Word(_) | Token::Not => {}
-                        other => {
-                            return error(format!(
-                                "found '{}', expected: identifier after ','",
-                                other.text()
-                            ));
-                        }
+                    Token::Symbol(",") => match lexer.peek() {
+                        Token::Word(_) | Token::Symbol("!") => {}
+                        other => return other.unexpected("identifier after ','"),
                     },
-                    other => {
-                        return error(format!(
-                            "found '{}', expected: ',' or 'end of string'",
-                            other.text()
-                        ));
-                    }
+                    other => return other.unexpected("',' or 'end of string'"),
                 }
             }
-            other => {
-                return error(format!(
-                    "found '{}', expected: !, identifier, or 'end of string'",
-                    other.text()
-                ));
-            }
+            other => return other.unexpected("!, identifier, or 'end of string'"),
         }
     }
 }
 
 fn requirement(lexer: &mut Lexer<'_>) -> Result<Requirement, SelectorError> {
     let mut token = lexer.next();
-    let negated = token == Token::Not;
+    let negated = token == Token::Symbol("!");
     if negated {
         token = lexer.next();
     }
     let Token::Word(key) = token else {
-        return error(format!("found '{}', expected: identifier", token.text()));
+        return token.unexpected("identifier");
     };
     if negated {
         return Requirement::new(key, Operator::DoesNotExist, BTreeSet::new());
@@ -138,16 +101,11 @@ fn requirement(lexer: &mut Lexer<'_>) -> Result<Requirement, SelectorError> {
     let operator = match lexer.next() {
         Token::Word("in") => Operator::In,
         Token::Word("notin") => Operator::NotIn,
-        Token::Equals | Token::DoubleEquals => Operator::Equals,
-        Token::NotEquals => Operator::NotEquals,
-        Token::Greater => Operator::GreaterThan,
-        Token::Less => Operator::LessThan,
-        other => {
-            return error(format!(
-                "found '{}', expected: in, notin, =, ==, !=, gt, lt",
-                other.text()
-            ));
-        }
+        Token::Symbol("=" | "==") => Operator::Equals,
+        Token::Symbol("!=") => Operator::NotEquals,
+        Token::Symbol(">") => Operator::GreaterThan,
+        Token::Symbol("<") => Operator::LessThan,
+        other => return other.unexpected("in, notin, =, ==, !=, gt, lt"),
     };
     let values = match operator {
         Operator::In | Operator::NotIn => values(lexer)?,
@@ -162,7 +120,7 @@ fn exact_value(lexer: &mut Lexer<'_>) -> Result<String, SelectorError> {
     }
     match lexer.next() {
         Token::Word(word) => Ok(word.to_owned()),
-        other => error(format!("found '{}', expected: identifier", other.text())),
+        other => other.unexpected("identifier"),
     }
 }
 
@@ -170,10 +128,10 @@ fn exact_value(lexer: &mut Lexer<'_>) -> Result<String, SelectorError> {
 fn values(lexer: &mut Lexer<'_>) -> Result<BTreeSet<String>, SelectorError> {
     let mut set = BTreeSet::new();
     match lexer.next() {
-        Token::Open => {}
-        other => return error(format!("found '{}' expected: '('", other.text())),
+        Token::Symbol("(") => {}
+        other => return Err(SelectorError(format!("found '{}' expected: '('", other.text()))),
     }
-    if lexer.peek() == Token::Close {
+    if lexer.peek() == Token::Symbol(")") {
         lexer.next();
         return Ok(BTreeSet::from([String::new()]));
     }
@@ -182,30 +140,25 @@ fn values(lexer: &mut Lexer<'_>) -> Result<BTreeSet<String>, SelectorError> {
             Token::Word(word) => {
                 set.insert(word.to_owned());
                 match lexer.next() {
-                    Token::Comma => {
-                        if lexer.peek() == Token::Close {
+                    Token::Symbol(",") => {
+                        if lexer.peek() == Token::Symbol(")") {
                             set.insert(String::new());
                             lexer.next();
                             return Ok(set);
                         }
                     }
-                    Token::Close => return Ok(set),
-                    other => return error(format!("found '{}', expected: ',' or ')'", other.text())),
+                    Token::Symbol(")") => return Ok(set),
+                    other => return other.unexpected("',' or ')'"),
                 }
             }
-            Token::Comma => {
+            Token::Symbol(",") => {
                 set.insert(String::new());
-                if lexer.peek() == Token::Close {
+                if lexer.peek() == Token::Symbol(")") {
                     lexer.next();
                     return Ok(set);
                 }
             }
-            other => {
-                return error(format!(
-                    "found '{}', expected: ',', ')' or identifier",
-                    other.text()
-                ));
-            }
+            other => return other.unexpected("',', ')' or identifier"),
         }
     }
 }

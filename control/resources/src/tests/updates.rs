@@ -66,7 +66,7 @@ fn a_selector_may_not_change() {
 }
 
 #[test]
-fn of_a_pod_only_few_fields_may_change() {
+fn only_few_fields_of_a_pod_may_change() {
     let old = sample("Pod");
     let (new, errors) = update(Part::Main, &old, |o| {
         o["spec"]["containers"][0]["image"] = "nginx:2".into()

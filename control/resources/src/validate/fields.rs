@@ -27,6 +27,19 @@ pub(crate) fn optional_name(
     }
 }
 
+/// Requires a string to follow `rule` unless it is empty.
+pub(crate) fn name_or_empty(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    object: &Value,
+    field: &str,
+    rule: NameRule,
+) {
+    if !text(object, field).is_empty() {
+        formatted(errors, path, object, field, rule);
+    }
+}
+
 /// Requires one of a few strings.
 pub(crate) fn choice(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str, supported: &[&str]) {
     errors.one_of(&path.field(field), text(object, field), supported);

@@ -48,6 +48,16 @@ pub(crate) fn ip(errors: &mut Errors, path: &Path<'_>, value: &str) {
     }
 }
 
+pub(crate) const NOT_A_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
+
+/// Parses a range of addresses, or reports it.
+pub(crate) fn cidr(errors: &mut Errors, path: &Path<'_>, value: &str) -> Option<ipnet::IpNet> {
+    let parsed = value.parse();
+    parsed
+        .inspect_err(|_| errors.invalid(path, value, NOT_A_CIDR))
+        .ok()
+}
+
 /// Requires at most one IPv4 and one IPv6 item in a list. `field` holds the text of an item, and `noun` names
 /// it.
 pub(crate) fn one_per_family(errors: &mut Errors, path: &Path<'_>, items: &[Value], field: &str, noun: &str) {

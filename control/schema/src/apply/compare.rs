@@ -71,7 +71,11 @@ fn created_value_fields(value: &Value, zero: Option<&Value>, shape: Shape<'_>) -
 fn created_item_fields(items: &[Value], list: List<'_>) -> Map<String, Value> {
     let mut fields = Map::new();
     for (edge, item) in item_edges(list, items).into_iter().flatten().zip(items) {
-        let below = created_value_fields(item, None, list.items).filter(|_| !fields.contains_key(&edge));
+        let below = if fields.contains_key(&edge) {
+            None
+        } else {
+            created_value_fields(item, None, list.items)
+        };
         fields.insert(edge, below.unwrap_or_default().into());
     }
     fields

@@ -159,7 +159,9 @@ pub fn track<'a>(old: Option<&Value>, new: &mut Value, layout: impl Into<Layout<
     // counts as sending none.
     let copy = sent.take_if(|sent| Some(&*sent) == stored);
     let stored = || copy.or_else(|| stored.cloned());
-    let sent = sent.filter(|_| writer.subresource.is_empty() && !is_reset);
+    if is_reset || !writer.subresource.is_empty() {
+        sent = None;
+    }
     if old.is_none() && sent.is_none() && writer.subresource.is_empty() {
         let managed = managed_fields_of_new(writer, new, &zero(layout), scope);
         put_managed(new, managed);

@@ -198,11 +198,8 @@ impl Seed<'_> {
         let digits = text
             .split_once('.')
             .map(|(_, fraction)| fraction.bytes().take_while(u8::is_ascii_digit).count());
-        let Some(time) = text
-            .parse::<jiff::Timestamp>()
-            .ok()
-            .filter(|_| !micros || digits == Some(6))
-        else {
+        let has_precision = !micros || digits == Some(6);
+        let (Ok(time), true) = (text.parse::<jiff::Timestamp>(), has_precision) else {
             let layout = if micros {
                 "2006-01-02T15:04:05.000000Z07:00"
             } else {

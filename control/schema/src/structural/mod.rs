@@ -112,7 +112,7 @@ impl Node {
                 "x-kubernetes-embedded-resource" => node.embedded = *value == true,
                 "x-kubernetes-int-or-string" => node.int_or_string = *value == true,
                 "x-kubernetes-map-type" => node.atomic = value == "atomic",
-                "x-kubernetes-list-type" => node.list_type = ListType::of(schema),
+                "x-kubernetes-list-type" => node.list_type = ListType::from_schema(schema),
                 "default" => node.default = Some(Box::new(value.clone())),
                 "properties" => node.properties = properties(value),
                 "additionalProperties" if *value != false => {
@@ -165,7 +165,7 @@ impl Kind {
 }
 
 impl ListType {
-    fn of(schema: &Value) -> Self {
+    fn from_schema(schema: &Value) -> Self {
         match schema["x-kubernetes-list-type"].as_str() {
             Some("set") => Self::Set,
             Some("map") => {

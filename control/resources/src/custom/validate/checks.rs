@@ -52,9 +52,11 @@ pub(super) fn run(checks: &[Check], errors: &mut Errors, path: &Path<'_>, value:
     let has_wrong_length = || {
         checks.iter().any(|check| match *check {
             Check::AtLeast(Size::Length, least) => {
-                Size::Length.of(value).is_some_and(|length| length < least)
+                Size::Length.measure(value).is_some_and(|length| length < least)
             }
-            Check::AtMost(Size::Length, most) => Size::Length.of(value).is_some_and(|length| length > most),
+            Check::AtMost(Size::Length, most) => {
+                Size::Length.measure(value).is_some_and(|length| length > most)
+            }
             _ => false,
         })
     };
@@ -211,17 +213,22 @@ impl Check {
                     should(errors, value.clone(), format!("be a multiple of {factor}"));
                 }
             }
-            (&Self::AtLeast(size, least), _) => match (size, size.of(value).filter(|count| *count < least)) {
-                (_, None) => {}
-                (Size::Length, _) => should(errors, value.clone(), format!("be at least {least} chars long")),
-                (Size::Items, Some(count)) => {
-                    should(errors, count.into(), format!("have at least {least} items"))
+            (&Self::AtLeast(size, least), _) => {
+                match (size, size.measure(value).filter(|count| *count < least)) {
+                    (_, None) => {}
+                    (Size::Length, _) => {
+                        should(errors, value.clone(), format!("be at least {least} chars long"))
+                    }
+                    (Size::Items, Some(count)) => {
+                        should(errors, count.into(), format!("have at least {least} items"))
+                    }
+                    (Size::Properties, Some(count)) => {
+                        should(errors, count.into(), format!("have at least {least} properties"))
+                    }
                 }
-                (Size::Properties, Some(count)) => {
-                    should(errors, count.into(), format!("have at least {least} properties"))
-                }
-            },
-            (&Self::AtMost(size, most), _) => match (size, size.of(value).filter(|count| *count > most)) {
+            }
+            (&Self::AtMost(size, most), _) => match (size, size.measure(value).filter(|count| *count > most))
+            {
                 (_, None) => {}
                 (Size::Length, _) => errors.too_long(path, most),
                 (_, Some(count)) => errors.too_many(path, count, most),
@@ -237,7 +244,7 @@ fn is_equal(a: &Value, b: &Value) -> bool {
 }
 
 impl Size {
-    fn of(self, value: &Value) -> Option<usize> {
+    fn measure(self, value: &Value) -> Option<usize> {
         match self {
             Self::Length => Some(value.as_str()?.chars().count()),
             Self::Items => Some(value.as_array()?.len()),

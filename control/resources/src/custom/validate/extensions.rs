@@ -9,7 +9,7 @@ use skiff_schema::structural::ListType;
 use super::Validator;
 use crate::{
     Part,
-    validate::{Errors, Path, meta, names},
+    validate::{Errors, Path, fields, meta, names},
     value::{get, int, text},
 };
 
@@ -33,7 +33,9 @@ impl Validator {
         });
         let duplicates = duplicates.into_vec();
         let mut before = Errors::new();
-        if let Some(old) = old.filter(|_| !duplicates.is_empty()) {
+        if !duplicates.is_empty()
+            && let Some(old) = old
+        {
             self.visit(root, old, &mut |schema, path, value| {
                 schema.unique(&mut before, path, value)
             });
@@ -133,10 +135,7 @@ fn embedded_resource(errors: &mut Errors, path: &Path<'_>, object: &Value) {
         ("namespace", names::dns1123_label),
     ];
     for (field, rule) in rules {
-        let name = text(metadata, field);
-        if !name.is_empty() {
-            errors.invalid_each(&path.field(field), name, rule(name));
-        }
+        fields::name_or_empty(errors, &path, metadata, field, rule);
     }
     errors.not_negative(&path.field("generation"), int(metadata, "generation"));
     meta::attachments(errors, &path, metadata);

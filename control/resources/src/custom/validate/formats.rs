@@ -152,10 +152,10 @@ fn has_standard_variant(uuid: &str) -> bool {
 /// The version digit of a UUID, whose dashes are optional.
 fn uuid_version(text: &str) -> Option<u8> {
     let is_uuid = matching!(r"^[[:xdigit:]]{8}(-?[[:xdigit:]]{4}){3}-?[[:xdigit:]]{12}$");
-    text.bytes()
-        .filter(|byte| *byte != b'-')
-        .nth(12)
-        .filter(|_| is_uuid(text))
+    if !is_uuid(text) {
+        return None;
+    }
+    text.bytes().filter(|byte| *byte != b'-').nth(12)
 }
 
 fn is_rgb(text: &str) -> bool {

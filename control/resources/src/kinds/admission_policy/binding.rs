@@ -65,7 +65,7 @@ impl Strategy for Binding {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let params = get(object, "spec.paramRef").map_or_else(
             || "<unset>".to_owned(),
             |reference| match (text(reference, "namespace"), text(reference, "name")) {
@@ -74,12 +74,7 @@ impl Strategy for Binding {
                 (namespace, name) => format!("{namespace}/{name}"),
             },
         );
-        vec![
-            print::name(object),
-            text(object, "spec.policyName").into(),
-            params.into(),
-            print::age(object, now),
-        ]
+        vec![text(object, "spec.policyName").into(), params.into()]
     }
 }
 

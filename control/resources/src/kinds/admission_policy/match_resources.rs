@@ -41,10 +41,10 @@ pub(super) fn validate(errors: &mut Errors, path: &Path<'_>, resources: &Value, 
             validate_names(errors, &path.field("resourceNames"), list(rule, "resourceNames"));
             webhook::rule(errors, &path, rule);
             // A delete has no object to mutate.
-            let delete = list(rule, "operations")
-                .iter()
-                .position(|operation| operation == "DELETE");
-            if let Some(index) = delete.filter(|_| mutating && field == "resourceRules") {
+            if mutating
+                && field == "resourceRules"
+                && let Some(index) = list(rule, "operations").iter().position(|it| it == "DELETE")
+            {
                 let supported = ["*", "CONNECT", "CREATE", "UPDATE"];
                 errors.not_supported(&path.field("operations").index(index), "DELETE", &supported);
             }

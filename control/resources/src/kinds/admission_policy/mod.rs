@@ -14,7 +14,7 @@ use crate::{
     Column, Part, Strategy,
     expression::Scope,
     meta,
-    print::{self, AGE, NAME, column},
+    print::{AGE, NAME, column},
     validate::{Errors, Path, expression, fields, meta as metadata, names, required_text},
     value::{get, get_mut, int, list, set, set_default, text},
 };
@@ -113,7 +113,7 @@ impl Strategy for Policy {
         if self.mutating { MUTATING } else { VALIDATING }
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let rules = list(
             object,
             if self.mutating {
@@ -126,12 +126,7 @@ impl Strategy for Policy {
             Some(kind) => format!("{}/{}", text(kind, "apiVersion"), text(kind, "kind")),
             None => "<unset>".to_owned(),
         };
-        vec![
-            print::name(object),
-            rules.len().into(),
-            param_kind.into(),
-            print::age(object, now),
-        ]
+        vec![rules.len().into(), param_kind.into()]
     }
 }
 

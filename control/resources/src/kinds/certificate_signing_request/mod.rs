@@ -5,6 +5,7 @@ mod request;
 mod validate;
 
 use serde_json::Value;
+use skiff_objects::Conditions as _;
 
 pub use request::{Request, RequestError};
 
@@ -12,7 +13,7 @@ use crate::{
     Column, Part, Strategy, age, meta,
     print::{self, AGE, NAME, column},
     validate::Errors,
-    value::{carry, int, list, list_mut, text},
+    value::{carry, int, list_mut, text},
 };
 
 /// Signs the client certificates of users.
@@ -82,11 +83,9 @@ impl Strategy for CertificateSigningRequest {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let duration = int(object, "spec.expirationSeconds").map_or_else(|| "<none>".to_owned(), age::human);
         vec![
-            print::name(object),
-            print::age(object, now),
             print::text_or(object, "spec.signerName", "<none>"),
             text(object, "spec.username").into(),
             duration.into(),
@@ -95,16 +94,11 @@ impl Strategy for CertificateSigningRequest {
     }
 }
 
-fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
-    let conditions = list(object, "status.conditions");
-    conditions.iter().find(|condition| condition["type"] == kind)
-}
-
 /// Undoes edits to an existing decision. Validation refuses one that is added or removed.
 fn restore_decisions(new: &mut Value, old: &Value) {
     for written in list_mut(new, "status.conditions") {
         let decision = DECISIONS.iter().find(|kind| written["type"] == **kind);
-        if let Some(stored) = decision.and_then(|kind| condition(old, kind)) {
+        if let Some(stored) = decision.and_then(|kind| old.condition(kind)) {
             *written = stored.clone();
         }
     }
@@ -112,7 +106,7 @@ fn restore_decisions(new: &mut Value, old: &Value) {
 
 /// The Condition column, such as `Approved,Issued`.
 fn summary(object: &Value) -> String {
-    let has = |kind: &&str| condition(object, kind).is_some();
+    let has = |kind: &&str| object.condition(kind).is_some();
     let mut parts = vec![DECISIONS.into_iter().find(has).unwrap_or("Pending")];
     parts.extend(Some("Failed").filter(has));
     if !text(object, "status.certificate").is_empty() {

@@ -4,8 +4,9 @@ use std::collections::HashSet;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::Value;
+use skiff_objects::Conditions as _;
 
-use super::{APPROVAL, DECISIONS, Request, condition};
+use super::{APPROVAL, DECISIONS, Request};
 use crate::{
     Part,
     validate::{
@@ -72,7 +73,7 @@ pub(super) fn update(errors: &mut Errors, part: Part, new: &Value, old: &Value) 
     conditions(errors, new);
     let path = Path::root("status.conditions");
     for kind in FINAL {
-        let verb = match (condition(old, kind), condition(new, kind)) {
+        let verb = match (old.condition(kind), new.condition(kind)) {
             (Some(_), None) => "remove",
             (None, Some(_)) if part != APPROVAL && DECISIONS.contains(&kind) => "add",
             _ => continue,
@@ -130,7 +131,7 @@ fn conditions(errors: &mut Errors, object: &Value) {
         fields::choice(errors, path, condition, "status", allowed);
     });
     fields::unique(errors, &path, status, "conditions", "type");
-    if DECISIONS.iter().all(|kind| condition(object, kind).is_some()) {
+    if DECISIONS.iter().all(|kind| object.condition(kind).is_some()) {
         let detail = "Approved and Denied conditions are mutually exclusive";
         errors.invalid(&path.field("conditions"), "Denied", detail);
     }

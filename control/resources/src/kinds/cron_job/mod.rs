@@ -100,13 +100,12 @@ impl Strategy for CronJob {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, now: i64) -> Vec<Value> {
         let last = match text(object, "status.lastScheduleTime") {
             "" => "<none>".to_owned(),
             time => age::since(time, now),
         };
         let mut cells = vec![
-            print::name(object),
             text(object, "spec.schedule").into(),
             print::text_or(object, "spec.timeZone", "<none>"),
             if flag(object, "spec.suspend") {
@@ -117,7 +116,6 @@ impl Strategy for CronJob {
             .into(),
             list(object, "status.active").len().into(),
             last.into(),
-            print::age(object, now),
         ];
         cells.extend(job::wide_cells(&object["spec"]["jobTemplate"]));
         cells

@@ -7,8 +7,7 @@ mod validate;
 use serde_json::{Value, json};
 
 use crate::{
-    Column, Part, Strategy, meta,
-    print::{self, PLAIN},
+    Part, Strategy, meta,
     validate::Errors,
     value::{flag, get_mut, list, make_object, set, set_default, set_default_text, text},
 };
@@ -75,14 +74,6 @@ impl Strategy for CustomResourceDefinition {
             finalizers.push(CLEANUP_FINALIZER.into());
             set(object, "metadata.finalizers", finalizers);
         }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        PLAIN
-    }
-
-    fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
-        print::plain(object)
     }
 }
 

@@ -314,7 +314,11 @@ fn selectable_fields(errors: &mut Errors, path: &Path<'_>, fields: &[Value], roo
         let item = path.index(index);
         let value = text(field, "jsonPath");
         let at = item.field("jsonPath");
-        let found = rules::schema_at(root, value).filter(|_| !value.contains('['));
+        let found = if value.contains('[') {
+            None
+        } else {
+            rules::schema_at(root, value)
+        };
         match found.map(|schema| text(schema, "type")) {
             _ if value.is_empty() => errors.required(&at, ""),
             _ if value.split('.').nth(1) == Some("metadata") => {

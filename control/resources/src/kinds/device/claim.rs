@@ -76,7 +76,7 @@ pub(super) fn devices(errors: &mut Errors, path: &Path<'_>, claim: &Value) {
             errors.invalid(&at, name, "must include a domain");
         }
     });
-    let known = RequestNames::of(claim);
+    let known = RequestNames::from_claim(claim);
     for field in ["constraints", "config"] {
         fields::at_most(errors, path, claim, field, MAX_ITEMS);
         fields::each(errors, path, claim, field, |errors, path, item| {
@@ -89,7 +89,7 @@ pub(super) fn devices(errors: &mut Errors, path: &Path<'_>, claim: &Value) {
 pub(super) struct RequestNames(HashSet<String>);
 
 impl RequestNames {
-    pub(super) fn of(claim: &Value) -> Self {
+    pub(super) fn from_claim(claim: &Value) -> Self {
         let mut known = HashSet::new();
         for request in list(claim, "requests").iter().take(MAX_ITEMS) {
             let name = text(request, "name");

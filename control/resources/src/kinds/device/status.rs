@@ -73,7 +73,7 @@ pub(super) fn change(errors: &mut Errors, new: &Value, old: &Value) {
         return;
     }
     let status = &new["status"];
-    let known = RequestNames::of(&new["spec"]["devices"]);
+    let known = RequestNames::from_claim(&new["spec"]["devices"]);
     fields::member(errors, &STATUS, status, "allocation.nodeSelector", node_selector);
     fields::at_most(errors, &STATUS, status, RESULTS, MAX_ITEMS);
     fields::each(errors, &STATUS, status, RESULTS, |errors, path, result| {

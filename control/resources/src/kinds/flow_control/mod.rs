@@ -324,8 +324,11 @@ fn sharding(errors: &mut Errors, path: &Path<'_>, queuing: &Value) {
 }
 
 fn namespace_pattern(name: &str) -> Vec<String> {
-    let problems = names::dns1123_label(name).into_iter().filter(|_| name != "*");
-    problems
+    if name == "*" {
+        return Vec::new();
+    }
+    names::dns1123_label(name)
+        .into_iter()
         .map(|problem| format!("each member of this list must be '*' or a DNS-1123 label; {problem}"))
         .collect()
 }

@@ -94,7 +94,10 @@ pub(super) fn to_v2(object: &mut Value) {
 /// `role` is `target` in a spec and `current` in a status.
 fn cpu_percent(metric: &Value, role: &str) -> Option<i64> {
     let source = &metric["resource"];
-    int(&source[role], "averageUtilization").filter(|_| source["name"] == "cpu")
+    if source["name"] != "cpu" {
+        return None;
+    }
+    int(&source[role], "averageUtilization")
 }
 
 /// Returns the paths in v2 and v1 of the fields of a metric source that differ.

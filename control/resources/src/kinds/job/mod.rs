@@ -154,7 +154,7 @@ impl Strategy for Job {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, now: i64) -> Vec<Value> {
         let succeeded = int(object, "status.succeeded").unwrap_or_default();
         let completions = match (int(object, "spec.completions"), int(object, "spec.parallelism")) {
             (Some(completions), _) => format!("{succeeded}/{completions}"),
@@ -164,11 +164,9 @@ impl Strategy for Job {
         let end = age::parse(text(object, "status.completionTime")).unwrap_or(now);
         let duration = age::parse(text(object, "status.startTime")).map(|start| age::human(end - start));
         let mut cells = vec![
-            print::name(object),
             state(object).into(),
             completions.into(),
             duration.unwrap_or_default().into(),
-            print::age(object, now),
         ];
         cells.extend(wide_cells(object));
         cells
@@ -182,9 +180,7 @@ pub(super) fn default_nested(spec: &mut Value) {
             set_default_text(pattern, "status", "True");
         }
     }
-    if let Some(template) = get_mut(spec, "template") {
-        pod::defaults::template(template);
-    }
+    pod::defaults::template(spec);
 }
 
 /// Gives a Job without labels those of its template.

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use serde_json::Value;
+use skiff_objects::containers::init_and_main;
 
 use super::Indexes;
 use crate::{
@@ -65,9 +66,7 @@ pub(super) fn failure(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
 
 fn exit_codes(errors: &mut Errors, path: &Path<'_>, requirement: &Value, pod_spec: &Value) {
     choice(errors, path, requirement, "operator", &["In", "NotIn"]);
-    let mut containers = list(pod_spec, "containers")
-        .iter()
-        .chain(list(pod_spec, "initContainers"));
+    let mut containers = init_and_main(pod_spec);
     if let Some(name) = get(requirement, "containerName")
         && !containers.any(|container| container["name"] == *name)
     {

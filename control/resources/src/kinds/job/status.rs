@@ -193,14 +193,11 @@ impl Change<'_> {
             self.invalid(errors, "failedIndexes", detail);
         }
         let [completed, failed] = ["completedIndexes", "failedIndexes"].map(|field| {
-            let completions = int(new, "spec.completions").filter(|_| self.changed(field));
-            parse_indexes(
-                errors,
-                &STATUS,
-                field,
-                text(&new["status"], field),
-                completions.unwrap_or(i64::MAX),
-            )
+            let limit = match int(new, "spec.completions") {
+                Some(completions) if self.changed(field) => completions,
+                _ => i64::MAX,
+            };
+            parse_indexes(errors, &STATUS, field, text(&new["status"], field), limit)
         });
         if completed.count_common(&failed) > 0 {
             self.invalid(

@@ -28,9 +28,7 @@ impl Strategy for PersistentVolume {
         if let Some(spec) = get_mut(object, "spec") {
             set_default(spec, "volumeMode", "Filesystem");
             set_default_text(spec, "persistentVolumeReclaimPolicy", "Retain");
-            if let Some(amounts) = get_mut(spec, "capacity") {
-                resources::canonicalize(amounts);
-            }
+            resources::canonicalize(spec, &["capacity"]);
             pod::defaults::volume_source(spec);
         }
         if let Some(status) = get_mut(object, "status") {
@@ -104,13 +102,12 @@ impl Strategy for PersistentVolume {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let claim = match get(object, "spec.claimRef") {
             Some(claim) => format!("{}/{}", text(claim, "namespace"), text(claim, "name")),
             None => String::new(),
         };
         vec![
-            print::name(object),
             print::text_or(object, "spec.capacity.storage", "0"),
             print::access_modes(get(object, "spec.accessModes")).into(),
             text(object, "spec.persistentVolumeReclaimPolicy").into(),
@@ -119,7 +116,6 @@ impl Strategy for PersistentVolume {
             class(object).into(),
             print::text_or(object, "spec.volumeAttributesClassName", "<unset>"),
             text(object, "status.reason").into(),
-            print::age(object, now),
             print::text_or(object, "spec.volumeMode", "<unset>"),
         ]
     }

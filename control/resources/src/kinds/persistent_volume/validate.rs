@@ -103,15 +103,8 @@ fn without_permitted_changes(mut spec: Value, before: &Value) -> Value {
             .iter_mut()
             .zip(list(old, "matchExpressions"))
         {
-            let successor = match text(old, "key") {
-                "beta.kubernetes.io/arch" => "kubernetes.io/arch",
-                "beta.kubernetes.io/instance-type" => "node.kubernetes.io/instance-type",
-                "beta.kubernetes.io/os" => "kubernetes.io/os",
-                "failure-domain.beta.kubernetes.io/region" => "topology.kubernetes.io/region",
-                "failure-domain.beta.kubernetes.io/zone" => "topology.kubernetes.io/zone",
-                _ => continue,
-            };
-            if text(new, "key") == successor {
+            if crate::warn::beta_label(text(old, "key")).is_some_and(|(_, successor)| new["key"] == successor)
+            {
                 set(new, "key", text(old, "key"));
             }
         }
@@ -153,16 +146,13 @@ pub(crate) fn size(errors: &mut Errors, path: &Path<'_>, value: &Value) {
 }
 
 /// Validates an optional field that names another object.
-pub(crate) fn optional_name(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str) {
-    let name = text(object, field);
-    if !name.is_empty() {
-        errors.invalid_each(&path.field(field), name, names::dns1123_subdomain(name));
-    }
+pub(crate) fn object_name(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str) {
+    fields::name_or_empty(errors, path, object, field, names::dns1123_subdomain);
 }
 
 /// Validates `storageClassName` and `volumeMode`.
 pub(crate) fn class_and_mode(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
-    optional_name(errors, path, spec, "storageClassName");
+    object_name(errors, path, spec, "storageClassName");
     fields::optional_choice(errors, path, spec, "volumeMode", &["Block", "Filesystem"]);
 }
 
@@ -201,7 +191,7 @@ fn volume_spec(errors: &mut Errors, path: &Path<'_>, spec: &Value, volume_name: 
                 "an empty string is disallowed",
             );
         }
-        optional_name(errors, path, spec, "volumeAttributesClassName");
+        object_name(errors, path, spec, "volumeAttributesClassName");
         if !has(spec, "csi") {
             errors.required(
                 &path.field("csi"),
@@ -288,20 +278,9 @@ fn csi(errors: &mut Errors, path: &Path<'_>, source: &Value) {
     for (field, secret) in entries(source, "") {
         // Kubernetes does not check `nodeStageSecretRef`.
         if field.ends_with("SecretRef") && field != "nodeStageSecretRef" && !secret.is_null() {
-            fields::name(
-                errors,
-                &path.field(field),
-                secret,
-                "name",
-                names::dns1123_subdomain,
-            );
-            fields::name(
-                errors,
-                &path.field(field),
-                secret,
-                "namespace",
-                names::dns1123_label,
-            );
+            let at = path.field(field);
+            fields::name(errors, &at, secret, "name", names::dns1123_subdomain);
+            fields::name(errors, &at, secret, "namespace", names::dns1123_label);
         }
     }
 }

@@ -34,16 +34,15 @@ impl Strategy for PersistentVolumeClaim {
         if let Some(spec) = get_mut(object, "spec") {
             set_default(spec, "volumeMode", "Filesystem");
         }
-        for path in [
-            "spec.resources.requests",
-            "spec.resources.limits",
-            "status.capacity",
-            "status.allocatedResources",
-        ] {
-            if let Some(amounts) = get_mut(object, path) {
-                resources::canonicalize(amounts);
-            }
-        }
+        resources::canonicalize(
+            object,
+            &[
+                "spec.resources.requests",
+                "spec.resources.limits",
+                "status.capacity",
+                "status.allocatedResources",
+            ],
+        );
         if let Some(status) = get_mut(object, "status") {
             set_default_text(status, "phase", "Pending");
         }
@@ -113,7 +112,7 @@ impl Strategy for PersistentVolumeClaim {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let bound = !text(object, "spec.volumeName").is_empty();
         let (capacity, modes) = if bound {
             (
@@ -124,14 +123,12 @@ impl Strategy for PersistentVolumeClaim {
             ("".into(), String::new())
         };
         vec![
-            print::name(object),
             phase(object).into(),
             text(object, "spec.volumeName").into(),
             capacity,
             modes.into(),
             class(object).into(),
             print::text_or(object, "spec.volumeAttributesClassName", "<unset>"),
-            print::age(object, now),
             print::text_or(object, "spec.volumeMode", "<unset>"),
         ]
     }

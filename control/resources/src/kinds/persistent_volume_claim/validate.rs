@@ -6,7 +6,7 @@ use super::requested;
 use crate::{
     kinds::persistent_volume::{
         CLASS_ANNOTATION, class_annotation,
-        validate::{access_modes, class_and_mode, optional_name, size},
+        validate::{access_modes, class_and_mode, object_name, size},
     },
     quantity::Quantity,
     validate::{
@@ -48,7 +48,7 @@ pub(crate) fn spec(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     }
     class_and_mode(errors, path, spec);
     data_sources(errors, path, spec);
-    optional_name(errors, path, spec, "volumeAttributesClassName");
+    object_name(errors, path, spec, "volumeAttributesClassName");
 }
 
 fn data_sources(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
@@ -62,7 +62,7 @@ fn data_sources(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
             let detail = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
             errors.invalid(&at, kind, detail);
         }
-        optional_name(errors, &at, source, "apiGroup");
+        object_name(errors, &at, source, "apiGroup");
         let namespace = text(source, "namespace");
         if !namespace.is_empty() {
             errors.invalid_each(&at.field("namespace"), namespace, names::dns1123_label(namespace));

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use serde_json::Value;
+use skiff_objects::{Conditions as _, ContainerFacts as _, PodFacts as _};
 
 use crate::{
     Column, age,
@@ -31,37 +32,23 @@ pub(super) const COLUMNS: &[Column] = &[
 ];
 
 pub(super) fn cells(pod: &Value, now: i64) -> Vec<Value> {
-    let summary = Summary::of(pod);
+    let summary = Summary::from_pod(pod);
     let restarts = match summary.last_restart {
         Some(time) if summary.restarts != 0 => {
             format!("{} ({} ago)", summary.restarts, age::human(now - time))
         }
         _ => summary.restarts.to_string(),
     };
-    let ip = list(pod, "status.podIPs")
-        .first()
-        .map_or_else(|| text(pod, "status.podIP"), |ip| text(ip, "ip"));
+    let ip = super::primary_ip(pod);
     vec![
-        print::name(pod),
         format!("{}/{}", summary.ready, summary.total).into(),
         summary.reason.into(),
         restarts.into(),
-        print::age(pod, now),
         if ip.is_empty() { "<none>" } else { ip }.into(),
         print::text_or(pod, "spec.nodeName", "<none>"),
         print::text_or(pod, "status.nominatedNodeName", "<none>"),
         readiness_gates(pod).into(),
     ]
-}
-
-fn condition<'a>(pod: &'a Value, kind: &str) -> Option<&'a Value> {
-    list(pod, "status.conditions")
-        .iter()
-        .find(|c| text(c, "type") == kind)
-}
-
-fn is_true(pod: &Value, kind: &str) -> bool {
-    condition(pod, kind).is_some_and(|c| text(c, "status") == "True")
 }
 
 fn readiness_gates(pod: &Value) -> String {
@@ -71,7 +58,7 @@ fn readiness_gates(pod: &Value) -> String {
     }
     let passed = gates
         .iter()
-        .filter(|g| is_true(pod, text(g, "conditionType")))
+        .filter(|g| pod.has_condition(text(g, "conditionType"), "True"))
         .count();
     format!("{passed}/{}", gates.len())
 }
@@ -86,28 +73,31 @@ struct Summary {
 }
 
 impl Summary {
-    fn of(pod: &Value) -> Self {
+    fn from_pod(pod: &Value) -> Self {
         let mut summary = Self {
-            total: list(pod, "spec.containers").len(),
+            total: pod.long_running_containers().count(),
             reason: match text(pod, "status.reason") {
-                "" => text(pod, "status.phase"),
+                "" => pod.phase(),
                 reason => reason,
             }
             .to_owned(),
             ..Self::default()
         };
-        if condition(pod, "PodScheduled").is_some_and(|c| text(c, "reason") == "SchedulingGated") {
+        if pod
+            .condition("PodScheduled")
+            .is_some_and(|c| c["reason"] == "SchedulingGated")
+        {
             "SchedulingGated".clone_into(&mut summary.reason);
         }
         let initializing = summary.init_containers(pod);
-        if !initializing || is_true(pod, "Initialized") {
+        if !initializing || pod.has_condition("Initialized", "True") {
             summary.containers(pod);
         }
-        let ended = matches!(text(pod, "status.phase"), "Succeeded" | "Failed");
+
         if has(pod, "metadata.deletionTimestamp") {
             if text(pod, "status.reason") == "NodeLost" {
                 "Unknown".clone_into(&mut summary.reason);
-            } else if !ended {
+            } else if !pod.has_ended() {
                 "Terminating".clone_into(&mut summary.reason);
             }
         }
@@ -117,15 +107,8 @@ impl Summary {
     /// Scans the init containers up to the one in progress. Returns whether one is in progress.
     fn init_containers(&mut self, pod: &Value) -> bool {
         let specs = list(pod, "spec.initContainers");
-        let sidecar_names: HashSet<&str> = specs
-            .iter()
-            .filter(|c| text(c, "restartPolicy") == "Always")
-            .map(|c| text(c, "name"))
-            .collect();
-        self.total += specs
-            .iter()
-            .filter(|c| text(c, "restartPolicy") == "Always")
-            .count();
+        let sidecar_specs = specs.iter().filter(|c| c.is_sidecar());
+        let sidecar_names: HashSet<&str> = sidecar_specs.map(|c| text(c, "name")).collect();
         // Once the ordinary containers run, only sidecars count.
         let mut sidecars = Self::default();
         for (i, status) in list(pod, "status.initContainerStatuses").iter().enumerate() {
@@ -148,7 +131,7 @@ impl Summary {
                 None if !waiting.is_empty() && waiting != "PodInitializing" => format!("Init:{waiting}"),
                 None => format!("Init:{i}/{}", specs.len()),
             };
-            if is_true(pod, "Initialized") {
+            if pod.has_condition("Initialized", "True") {
                 self.restarts = sidecars.restarts;
                 self.last_restart = sidecars.last_restart;
             }
@@ -175,11 +158,7 @@ impl Summary {
             }
         }
         if self.reason == "Completed" && running {
-            let reason = if is_true(pod, "Ready") {
-                "Running"
-            } else {
-                "NotReady"
-            };
+            let reason = if pod.is_ready() { "Running" } else { "NotReady" };
             reason.clone_into(&mut self.reason);
         }
     }

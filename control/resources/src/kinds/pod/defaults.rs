@@ -4,6 +4,7 @@
 //! are pointers there count as unset when absent.
 
 use serde_json::{Value, json};
+use skiff_objects::containers::init_and_main;
 
 use super::{CONTAINER_LISTS, pull_policy, resources};
 use crate::{
@@ -15,6 +16,7 @@ use crate::{
 };
 
 const FILE_MODE: i64 = 0o644;
+const RESOURCES: &[&str] = &["resources.limits", "resources.requests"];
 pub(crate) const FILE_KEY_REF: &str = "valueFrom.fileKeyRef";
 
 /// Defaults of a pod: those of its spec, and some that templates don't get.
@@ -35,9 +37,7 @@ pub(crate) fn pod(object: &mut Value) {
             });
         }
         for_each_container(spec, &["initContainers", "containers"], |container| {
-            if let Some(resources) = get_mut(container, "resources") {
-                requests_from_limits(resources);
-            }
+            resources::copy_missing(container, "resources.limits", "resources.requests");
         });
     }
     // `podIP` and `podIPs` must agree; the single field takes precedence.
@@ -53,8 +53,11 @@ pub(crate) fn pod(object: &mut Value) {
     }
 }
 
-/// Defaults of a pod template.
-pub(crate) fn template(template: &mut Value) {
+/// Sets the defaults of the field `template` of `owner`.
+pub(crate) fn template(owner: &mut Value) {
+    let Some(template) = get_mut(owner, "template") else {
+        return;
+    };
     if let Some(template) = template.as_object_mut() {
         template.entry("metadata").or_insert_with(|| json!({}));
     }
@@ -75,12 +78,8 @@ fn pod_spec(spec: &mut Value) {
     for volume_source in list_mut(spec, "volumes") {
         volume(volume_source);
     }
-    if let Some(overhead) = get_mut(spec, "overhead") {
-        resources::canonicalize(overhead);
-    }
-    if let Some(own) = get_mut(spec, "resources") {
-        canonical_resources(own);
-    }
+    resources::canonicalize(spec, &["overhead"]);
+    resources::canonicalize(spec, RESOURCES);
 }
 
 /// Sets the defaults of the `fileKeyRef`s in a pod spec.
@@ -119,9 +118,7 @@ fn container(container: &mut Value) {
     set_default_text(container, "terminationMessagePath", "/dev/termination-log");
     set_default_text(container, "terminationMessagePolicy", "File");
     set_default(container, "resources", json!({}));
-    if let Some(resources) = get_mut(container, "resources") {
-        canonical_resources(resources);
-    }
+    resources::canonicalize(container, RESOURCES);
     for port in list_mut(container, "ports") {
         set_default_text(port, "protocol", "TCP");
     }
@@ -139,28 +136,6 @@ fn container(container: &mut Value) {
         if let Some(action) = get_mut(container, hook) {
             handler(action);
         }
-    }
-}
-
-fn canonical_resources(resources: &mut Value) {
-    for field in ["limits", "requests"] {
-        if let Some(amounts) = get_mut(resources, field) {
-            resources::canonicalize(amounts);
-        }
-    }
-}
-
-/// Defaults each missing request to its limit.
-fn requests_from_limits(resources: &mut Value) {
-    let missing: Vec<(String, Value)> = entries(resources, "limits")
-        .filter(|(name, _)| resources["requests"].get(name).is_none())
-        .map(|(name, amount)| (name.to_owned(), amount.clone()))
-        .collect();
-    if missing.is_empty() {
-        return;
-    }
-    if let Some(requests) = make_object(resources, "requests") {
-        requests.extend(missing);
     }
 }
 
@@ -191,13 +166,10 @@ pub(super) fn pod_level(pod: &mut Value) {
         requests.entry(name.clone()).or_insert(*amount);
     }
     // A missing limit follows from the containers only if each of them has one.
-    let containers = list(spec, "initContainers")
-        .iter()
-        .chain(list(spec, "containers"));
     for (name, sum) in container_limits {
         let has_limit = |container: &Value| container["resources"]["limits"].get(&name).is_some();
         if let Some(request) = requests.get(&name)
-            && containers.clone().all(has_limit)
+            && init_and_main(&*spec).all(has_limit)
         {
             limits.entry(name).or_insert(sum.max(*request));
         }
@@ -274,9 +246,7 @@ fn volume(volume: &mut Value) {
     }
     if let Some(claim) = get_mut(volume, "ephemeral.volumeClaimTemplate.spec") {
         set_default(claim, "volumeMode", "Filesystem");
-        if let Some(resources) = get_mut(claim, "resources") {
-            canonical_resources(resources);
-        }
+        resources::canonicalize(claim, RESOURCES);
     }
     volume_source(volume);
 }
@@ -306,7 +276,7 @@ pub(crate) fn volume_source(volume: &mut Value) {
     }
 }
 
-/// Whether the pod spec names this volume source; for tests and validation.
+/// Returns the names of the sources that a volume sets.
 pub(crate) fn source_names(volume: &Value) -> impl Iterator<Item = &str> {
     entries(volume, "")
         .filter(|(key, source)| *key != "name" && !source.is_null())

@@ -12,6 +12,8 @@ pub(crate) mod validate;
 pub(crate) mod warnings;
 
 use serde_json::{Value, json};
+use skiff_objects::PodFacts as _;
+pub(crate) use skiff_objects::containers::LISTS as CONTAINER_LISTS;
 
 pub use qos::qos_class;
 
@@ -22,7 +24,6 @@ use crate::{
     warn::each,
 };
 
-pub(crate) const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 /// The paths of all container lists in a pod.
 pub const CONTAINER_PATHS: [&str; 3] = [
     "spec.initContainers",
@@ -37,6 +38,12 @@ fn each_container<'a>(path: &Path<'_>, spec: &'a Value, mut visit: impl FnMut(&P
     for field in CONTAINER_LISTS {
         each(path, spec, field, &mut visit);
     }
+}
+
+/// Returns the text of the pod's first address, as it is stored.
+fn primary_ip(pod: &Value) -> &str {
+    let first = list(pod, "status.podIPs").first();
+    first.map_or_else(|| text(pod, "status.podIP"), |ip| text(ip, "ip"))
 }
 
 pub(crate) struct Pod;
@@ -119,12 +126,7 @@ impl Strategy for Pod {
             | "status.phase"
             | "status.nominatedNodeName" => Some(text(object, path).to_owned()),
             "spec.hostNetwork" => Some(flag(object, path).to_string()),
-            "status.podIP" => Some(
-                list(object, "status.podIPs")
-                    .first()
-                    .map_or_else(|| text(object, path), |ip| text(ip, "ip"))
-                    .to_owned(),
-            ),
+            "status.podIP" => Some(primary_ip(object).to_owned()),
             "status.podIPs" => Some(String::new()),
             _ => None,
         }
@@ -144,20 +146,15 @@ impl Strategy for Pod {
         columns::COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, now: i64) -> Vec<Value> {
         columns::cells(object, now)
     }
 
     /// `terminationGracePeriodSeconds`; nothing to wait for once the pod has ended or before it has a node.
     fn default_grace_seconds(&self, object: &Value) -> Option<i64> {
-        let ended = matches!(text(object, "status.phase"), "Succeeded" | "Failed");
-        if ended || text(object, "spec.nodeName").is_empty() {
+        if object.has_ended() || object.node_name().is_empty() {
             return Some(0);
         }
-        Some(
-            get(object, "spec")
-                .and_then(|s| int(s, "terminationGracePeriodSeconds"))
-                .unwrap_or(30),
-        )
+        Some(int(object, "spec.terminationGracePeriodSeconds").unwrap_or(30))
     }
 }

@@ -1,16 +1,15 @@
 //! The quality-of-service class of a pod.
 
 use serde_json::Value;
+use skiff_objects::containers::init_and_main;
 use skiff_objects::pod_resources::{self, Bound};
 
-use crate::{earlier_releases::whole_bytes, quantity::Quantity, value::list};
+use crate::{earlier_releases::whole_bytes, quantity::Quantity};
 
 /// Returns `Guaranteed`, `Burstable` or `BestEffort`.
 pub fn qos_class(pod: &Value) -> &'static str {
     let spec = &pod["spec"];
-    let containers = list(spec, "containers")
-        .iter()
-        .chain(list(spec, "initContainers"));
+    let containers = init_and_main(spec);
     pod_resources::qos_class(spec, containers, &Quantity::ZERO, |owner, bound, name| {
         let field = match bound {
             Bound::Request => "requests",

@@ -7,19 +7,30 @@ use skiff_objects::pod_resources;
 
 use crate::{
     quantity::Quantity,
-    value::{entries, get},
+    value::{entries, get, get_mut, make_object},
 };
 
 /// Amounts by resource name.
 pub type Amounts = BTreeMap<String, Quantity>;
 
-/// Rounds every amount of a resource list up to thousandths and puts it into canonical form.
-pub(crate) fn canonicalize(amounts: &mut Value) {
-    if let Some(map) = amounts.as_object_mut() {
-        for amount in map.values_mut() {
+/// Rounds every amount in the resource lists at `paths` up to thousandths, and puts it into canonical form.
+pub(crate) fn canonicalize(owner: &mut Value, paths: &[&str]) {
+    for path in paths {
+        let list = get_mut(owner, path).and_then(Value::as_object_mut);
+        for amount in list.into_iter().flat_map(|list| list.values_mut()) {
             if let Ok(quantity) = Quantity::from_value(amount) {
                 *amount = Value::String(quantity.round_up_milli().to_string());
             }
+        }
+    }
+}
+
+/// Copies the amounts of the resource list `from` that the list `to` lacks.
+pub(crate) fn copy_missing(owner: &mut Value, from: &str, to: &str) {
+    let amounts = get(owner, from).cloned().unwrap_or_default();
+    for (name, amount) in entries(&amounts, "") {
+        if let Some(target) = make_object(owner, to) {
+            target.entry(name).or_insert_with(|| amount.clone());
         }
     }
 }

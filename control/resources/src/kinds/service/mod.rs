@@ -9,6 +9,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
+use skiff_objects::ServiceFacts as _;
 
 use crate::{
     Column, Part, Strategy, meta,
@@ -26,6 +27,7 @@ impl Strategy for Service {
     fn default(&self, object: &mut Value) {
         if let Some(spec) = get_mut(object, "spec") {
             defaults(spec);
+            defaults_of_type(object);
         }
         for ingress in list_mut(object, "status.loadBalancer.ingress") {
             if !text(ingress, "ip").is_empty() {
@@ -43,10 +45,10 @@ impl Strategy for Service {
         meta::separate_status(part, new, old);
         if part == Part::Main {
             keep_allocated(new, old);
-            drop_outlived(new, old);
+            drop_fields_of_old_type(new, old);
             // Releases up to 0.2.0 stored an ExternalName Service with only `clusterIP`. Defaulting
             // `clusterIPs` would make it invalid.
-            if needs_cluster_ip(new) || get(new, "spec.clusterIP") != get(old, "spec.clusterIP") {
+            if !new.is_external_name() || get(new, "spec.clusterIP") != get(old, "spec.clusterIP") {
                 addresses(new);
             }
         }
@@ -84,7 +86,7 @@ impl Strategy for Service {
         COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+    fn own_cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let cluster_ip = list(object, "spec.clusterIPs")
             .first()
             .and_then(Value::as_str)
@@ -93,12 +95,10 @@ impl Strategy for Service {
                 address => address,
             });
         vec![
-            print::name(object),
             text(object, "spec.type").into(),
             cluster_ip.into(),
             external_ip(object).into(),
             ports(object).into(),
-            print::age(object, now),
             print::labels(get(object, "spec.selector")).into(),
         ]
     }
@@ -124,18 +124,18 @@ fn defaults(spec: &mut Value) {
             set(port, "targetPort", number);
         }
     }
-    let kind = text(spec, "type").to_owned();
-    if kind == "ExternalName" {
+}
+
+fn defaults_of_type(object: &mut Value) {
+    if object.is_external_name() {
         return;
     }
-    set_default(spec, "internalTrafficPolicy", "Cluster");
-    let external =
-        matches!(kind.as_str(), "NodePort" | "LoadBalancer") || !list(spec, "externalIPs").is_empty();
-    if external {
-        set_default_text(spec, "externalTrafficPolicy", "Cluster");
+    set_default(&mut object["spec"], "internalTrafficPolicy", "Cluster");
+    if object.may_have_node_ports() || !list(object, "spec.externalIPs").is_empty() {
+        set_default_text(&mut object["spec"], "externalTrafficPolicy", "Cluster");
     }
-    if kind == "LoadBalancer" {
-        set_default(spec, "allocateLoadBalancerNodePorts", true);
+    if object.is_load_balancer() {
+        set_default(&mut object["spec"], "allocateLoadBalancerNodePorts", true);
     }
 }
 
@@ -145,14 +145,6 @@ fn addresses(object: &mut Value) {
     if !address.is_empty() && list(object, "spec.clusterIPs").is_empty() {
         set(object, "spec.clusterIPs", vec![address]);
     }
-}
-
-fn needs_cluster_ip(object: &Value) -> bool {
-    text(object, "spec.type") != "ExternalName"
-}
-
-fn may_have_node_ports(object: &Value) -> bool {
-    matches!(text(object, "spec.type"), "NodePort" | "LoadBalancer")
 }
 
 fn needs_node_ports(object: &Value) -> bool {
@@ -166,18 +158,18 @@ fn needs_node_ports(object: &Value) -> bool {
 }
 
 fn needs_health_port(object: &Value) -> bool {
-    text(object, "spec.type") == "LoadBalancer" && text(object, "spec.externalTrafficPolicy") == "Local"
+    object.is_load_balancer() && text(object, "spec.externalTrafficPolicy") == "Local"
 }
 
 /// Whether clients outside the cluster reach it.
 fn external(object: &Value) -> bool {
-    matches!(text(object, "spec.type"), "NodePort" | "LoadBalancer")
+    object.may_have_node_ports()
         || text(object, "spec.type") == "ClusterIP" && !list(object, "spec.externalIPs").is_empty()
 }
 
 /// Keeps the allocated values that an update omits.
 fn keep_allocated(new: &mut Value, old: &Value) {
-    if needs_cluster_ip(new) && needs_cluster_ip(old) {
+    if !new.is_external_name() && !old.is_external_name() {
         if text(new, "spec.clusterIP").is_empty() {
             carry("spec.clusterIP", old, new);
         }
@@ -240,8 +232,8 @@ fn node_ports(object: &Value) -> HashSet<i64> {
 }
 
 /// Drops the fields that only the former type had, unless the client has changed them too.
-fn drop_outlived(new: &mut Value, old: &Value) {
-    if needs_cluster_ip(old) && !needs_cluster_ip(new) {
+fn drop_fields_of_old_type(new: &mut Value, old: &Value) {
+    if !old.is_external_name() && new.is_external_name() {
         let is_unchanged = |field| !has(new, field) || get(new, field) == get(old, field);
         if is_unchanged("spec.clusterIP") && is_unchanged("spec.clusterIPs") {
             remove(new, "spec.clusterIP");
@@ -257,7 +249,8 @@ fn drop_outlived(new: &mut Value, old: &Value) {
             }
         }
     }
-    if may_have_node_ports(old) && !may_have_node_ports(new) && node_ports(new).is_subset(&node_ports(old)) {
+    if old.may_have_node_ports() && !new.may_have_node_ports() && node_ports(new).is_subset(&node_ports(old))
+    {
         for port in list_mut(new, "spec.ports") {
             remove(port, "nodePort");
         }
@@ -274,7 +267,7 @@ fn drop_outlived(new: &mut Value, old: &Value) {
     {
         remove(new, "spec.externalTrafficPolicy");
     }
-    if text(old, "spec.type") == "LoadBalancer" && text(new, "spec.type") != "LoadBalancer" {
+    if old.is_load_balancer() && !new.is_load_balancer() {
         for field in ["spec.allocateLoadBalancerNodePorts", "spec.loadBalancerClass"] {
             if get(new, field) == get(old, field) {
                 remove(new, field);
@@ -289,12 +282,9 @@ fn external_ip(object: &Value) -> String {
         .iter()
         .filter_map(Value::as_str)
         .collect();
-    let or = |addresses: Vec<&str>, none: &str| match addresses.as_slice() {
-        [] => none.to_owned(),
-        some => some.join(","),
-    };
+
     match text(object, "spec.type") {
-        "ClusterIP" | "NodePort" => or(declared, "<none>"),
+        "ClusterIP" | "NodePort" => print::join_or(&declared, "<none>"),
         "LoadBalancer" => {
             let mut addresses: Vec<&str> = list(object, "status.loadBalancer.ingress")
                 .iter()
@@ -307,7 +297,7 @@ fn external_ip(object: &Value) -> String {
             addresses.sort_unstable();
             addresses.dedup();
             addresses.extend(declared);
-            or(addresses, "<pending>")
+            print::join_or(&addresses, "<pending>")
         }
         "ExternalName" => text(object, "spec.externalName").to_owned(),
         _ => "<unknown>".to_owned(),
@@ -326,9 +316,5 @@ fn ports(object: &Value) -> String {
             }
         })
         .collect();
-    if ports.is_empty() {
-        "<none>".to_owned()
-    } else {
-        ports.join(",")
-    }
+    print::join_or(&ports, "<none>")
 }

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use std::collections::HashSet;
 
 use serde_json::Value;
+use skiff_objects::ServiceFacts as _;
 use skiff_protocol::names::load_balancer::SOURCE_RANGES;
 use skiff_protocol::names::topology;
 
-use super::{external, needs_cluster_ip, needs_health_port};
+use super::{external, needs_health_port};
 use crate::{
     Part,
     kinds::endpoints::usable_ip,
@@ -26,17 +27,13 @@ const SPEC: Path<'static> = Path::root("spec");
 pub(super) fn service(errors: &mut Errors, object: &Value) {
     meta::object(errors, object, Scope::Namespaced, names::dns1123_label);
     let spec = &object["spec"];
-    let kind = text(spec, "type");
-    errors.one_of(
-        &SPEC.field("type"),
-        kind,
-        &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"],
-    );
+    let types = ["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
+    fields::choice(errors, &SPEC, spec, "type", &types);
     labels::labels(errors, &SPEC.field("selector"), get(spec, "selector"));
     affinity(errors, spec);
-    addresses(errors, spec, kind);
-    ports(errors, spec, kind);
-    external_access(errors, object, spec, kind);
+    addresses(errors, object);
+    ports(errors, object);
+    external_access(errors, object);
     annotations(errors, object);
 }
 
@@ -49,7 +46,7 @@ pub(super) fn update(errors: &mut Errors, part: Part, new: &Value, old: &Value) 
     }
     service(errors, new);
     meta::update(errors, new, old);
-    if needs_cluster_ip(old) && needs_cluster_ip(new) {
+    if !old.is_external_name() && !new.is_external_name() {
         let before = list(old, "spec.clusterIPs");
         let after = list(new, "spec.clusterIPs");
         if let Some(first) = before.first() {
@@ -71,7 +68,7 @@ pub(super) fn update(errors: &mut Errors, part: Part, new: &Value, old: &Value) 
         let after = list(new, "spec.ipFamilies");
         if let (Some(before), Some(now)) = (before.first(), after.first())
             && before != now
-            && text(new, "spec.clusterIP") != "None"
+            && !new.is_headless()
         {
             errors.invalid(
                 &SPEC.field("ipFamilies").index(0),
@@ -80,17 +77,16 @@ pub(super) fn update(errors: &mut Errors, part: Part, new: &Value, old: &Value) 
             );
         }
     }
-    let health_port = |object| int(object, "spec.healthCheckNodePort").filter(|_| needs_health_port(object));
-    if let (Some(before), Some(now)) = (health_port(old), health_port(new))
+    let health_port = |object| int(object, "spec.healthCheckNodePort");
+    if needs_health_port(old)
+        && needs_health_port(new)
+        && let (Some(before), Some(now)) = (health_port(old), health_port(new))
         && before != now
     {
         errors.forbidden(&SPEC.field("healthCheckNodePort"), "field is immutable");
     }
     let class = |o| get(o, "spec.loadBalancerClass");
-    if text(old, "spec.type") == "LoadBalancer"
-        && text(new, "spec.type") == "LoadBalancer"
-        && class(old) != class(new)
-    {
+    if old.is_load_balancer() && new.is_load_balancer() && class(old) != class(new) {
         errors.invalid(
             &SPEC.field("loadBalancerClass"),
             class(new).cloned().unwrap_or_default(),
@@ -114,11 +110,12 @@ fn affinity(errors: &mut Errors, spec: &Value) {
     }
 }
 
-fn addresses(errors: &mut Errors, spec: &Value, kind: &str) {
+fn addresses(errors: &mut Errors, object: &Value) {
+    let spec = &object["spec"];
     let at = SPEC.field("clusterIPs");
     let addresses = list(spec, "clusterIPs");
     let single = text(spec, "clusterIP");
-    if kind == "ExternalName" {
+    if object.is_external_name() {
         if !addresses.is_empty() {
             errors.forbidden(&at, "may not be set for ExternalName services");
         }
@@ -147,11 +144,11 @@ fn addresses(errors: &mut Errors, spec: &Value, kind: &str) {
                 "may not hold both empty and non-empty values",
             );
         }
-        if matches!(kind, "LoadBalancer" | "NodePort") {
+        if object.may_have_node_ports() {
             errors.invalid(
                 &at.index(0),
                 "None",
-                &format!("may not be set to 'None' for {kind} services"),
+                &format!("may not be set to 'None' for {} services", object.service_type()),
             );
         }
         families(errors, spec, &[]);
@@ -198,11 +195,11 @@ fn families(errors: &mut Errors, spec: &Value, addresses: &[Value]) {
     );
 }
 
-fn ports(errors: &mut Errors, spec: &Value, kind: &str) {
+fn ports(errors: &mut Errors, object: &Value) {
     let at = SPEC.field("ports");
-    let ports = list(spec, "ports");
-    let headless = text(spec, "clusterIP") == "None";
-    if ports.is_empty() && !headless && kind != "ExternalName" {
+    let ports = list(object, "spec.ports");
+    let kind = object.service_type();
+    if ports.is_empty() && object.needs_cluster_ip() {
         errors.required(&at, "");
     }
     let mut seen_names = BTreeSet::new();
@@ -247,7 +244,8 @@ fn ports(errors: &mut Errors, spec: &Value, kind: &str) {
     }
 }
 
-fn external_access(errors: &mut Errors, object: &Value, spec: &Value, kind: &str) {
+fn external_access(errors: &mut Errors, object: &Value) {
+    let spec = &object["spec"];
     let at = SPEC.field("externalIPs");
     for (i, address) in list(spec, "externalIPs").iter().enumerate() {
         usable_ip(errors, &at.index(i), address.as_str().unwrap_or_default());
@@ -265,7 +263,7 @@ fn external_access(errors: &mut Errors, object: &Value, spec: &Value, kind: &str
         &["Cluster", "Local"],
     );
     let health = int(spec, "healthCheckNodePort").unwrap_or_default();
-    if health != 0 && !(kind == "LoadBalancer" && policy == "Local") {
+    if health != 0 && !needs_health_port(object) {
         errors.invalid(
             &SPEC.field("healthCheckNodePort"),
             health,
@@ -274,7 +272,7 @@ fn external_access(errors: &mut Errors, object: &Value, spec: &Value, kind: &str
     } else if health != 0 {
         port(errors, &SPEC.field("healthCheckNodePort"), health);
     }
-    if kind != "LoadBalancer" {
+    if !object.is_load_balancer() {
         let why = "may only be used when `type` is 'LoadBalancer'";
         let refused = ["loadBalancerClass", "allocateLoadBalancerNodePorts"];
         fields::forbid(errors, &SPEC, spec, &refused, why);
@@ -297,11 +295,7 @@ fn external_access(errors: &mut Errors, object: &Value, spec: &Value, kind: &str
 
 fn source_range(errors: &mut Errors, path: &Path<'_>, range: &str) {
     if range.trim().parse::<ipnet::IpNet>().is_err() {
-        errors.invalid(
-            path,
-            range,
-            "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)",
-        );
+        errors.invalid(path, range, crate::validate::NOT_A_CIDR);
     }
 }
 
@@ -321,7 +315,7 @@ fn annotations(errors: &mut Errors, object: &Value) {
         && !has(object, "spec.loadBalancerSourceRanges")
     {
         let at = path.key(SOURCE_RANGES);
-        if text(object, "spec.type") != "LoadBalancer" {
+        if !object.is_load_balancer() {
             errors.forbidden(&at, "may only be used when `type` is 'LoadBalancer'");
         }
         if !ranges.trim().is_empty() {
@@ -335,7 +329,7 @@ fn annotations(errors: &mut Errors, object: &Value) {
 fn load_balancer_status(errors: &mut Errors, service: &Value) {
     const FIELD: &str = "status.loadBalancer.ingress";
     let root = Path::root("");
-    if text(service, "spec.type") != "LoadBalancer" {
+    if !service.is_load_balancer() {
         fields::forbid(
             errors,
             &root,

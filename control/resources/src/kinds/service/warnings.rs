@@ -1,6 +1,7 @@
 //! Warnings about fields of a Service that have no effect.
 
 use serde_json::Value;
+use skiff_objects::ServiceFacts as _;
 use skiff_protocol::names::topology;
 
 use crate::{
@@ -34,15 +35,15 @@ pub(super) fn service(object: &Value) -> Vec<String> {
         &Path::root("spec.loadBalancerIP"),
         &object["spec"]["loadBalancerIP"],
     );
-    let kind = text(object, "spec.type");
-    if kind != "ExternalName" && !text(object, "spec.externalName").is_empty() {
+
+    if !object.is_external_name() && !text(object, "spec.externalName").is_empty() {
         found.push("spec.externalName is ignored when spec.type is not \"ExternalName\"".into());
     }
     let has_external_ips = !list(object, "spec.externalIPs").is_empty();
-    if kind == "ExternalName" && has_external_ips {
+    if object.is_external_name() && has_external_ips {
         found.push("spec.externalIPs is ignored when spec.type is \"ExternalName\"".into());
     }
-    if text(object, "spec.clusterIP") == "None" {
+    if object.is_headless() {
         if has(object, "spec.loadBalancerIP") {
             found.push("spec.loadBalancerIP is ignored for headless services".into());
         }

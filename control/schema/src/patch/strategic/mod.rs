@@ -42,7 +42,7 @@ struct Meta {
 }
 
 impl Meta {
-    fn of(parent: Option<Shape>, name: &str) -> Meta {
+    fn for_field(parent: Option<Shape>, name: &str) -> Meta {
         let field: Option<&'static Field> = match parent {
             Some(Shape::Object(of) | Shape::Granular(of)) => of.field(name),
             _ => None,
@@ -95,7 +95,7 @@ fn merge_map(
             original.remove(&name);
             continue;
         }
-        let meta = Meta::of(shape, &name);
+        let meta = Meta::for_field(shape, &name);
         let merged = match (original.remove(&name), value) {
             (Some(Value::Object(old)), Value::Object(new)) if !meta.replace => {
                 Value::Object(merge_map(old, new, meta.shape, budget)?)
@@ -148,7 +148,7 @@ fn merge_ordered_lists(
             return Err(malformed());
         };
         let name = &directive[SET_ORDER.len()..];
-        let meta = Meta::of(shape, name);
+        let meta = Meta::for_field(shape, name);
         let old = match original.remove(name) {
             None => None,
             Some(Value::Array(list)) => Some(list),

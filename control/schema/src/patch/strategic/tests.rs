@@ -294,28 +294,28 @@ mod properties {
         })
     }
 
-    fn of(list: &[Value]) -> Value {
+    fn with_containers(list: &[Value]) -> Value {
         json!({"spec": {"containers": list}})
     }
 
     proptest! {
         #[test]
         fn patching_twice_is_patching_once(live in list(), patch in list()) {
-            let once = pod(of(&live), of(&patch)).unwrap();
-            prop_assert_eq!(pod(once.clone(), of(&patch)).unwrap(), once);
+            let once = pod(with_containers(&live), with_containers(&patch)).unwrap();
+            prop_assert_eq!(pod(once.clone(), with_containers(&patch)).unwrap(), once);
         }
 
         #[test]
         fn an_object_is_its_own_patch(live in list()) {
-            prop_assert_eq!(pod(of(&live), of(&live)).unwrap(), of(&live));
+            prop_assert_eq!(pod(with_containers(&live), with_containers(&live)).unwrap(), with_containers(&live));
         }
 
         #[test]
         fn the_order_given_is_the_order_got(live in list(), wanted in list()) {
             let name = |item: &Value| json!({"name": item["name"]});
-            let mut patch = of(&wanted);
+            let mut patch = with_containers(&wanted);
             patch["spec"]["$setElementOrder/containers"] = wanted.iter().map(name).collect();
-            let patched = pod(of(&live), patch).unwrap();
+            let patched = pod(with_containers(&live), patch).unwrap();
             let got: Vec<Value> = patched["spec"]["containers"].as_array().into_iter().flatten()
                 .map(name).filter(|item| wanted.iter().any(|other| name(other) == *item)).collect();
             prop_assert_eq!(got, wanted.iter().map(name).collect::<Vec<_>>());

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use skiff_objects::{ContainerFacts as _, containers::init_and_main};
 
 use super::{env, probes, restart, spec, volumes::Volumes};
 use crate::{
@@ -54,9 +55,7 @@ pub(super) fn all(errors: &mut Errors, path: &Path<'_>, spec: &Value, volumes: &
         }
     }
     let at = path.field("ephemeralContainers");
-    let targets: BTreeSet<&str> = list(spec, "containers")
-        .iter()
-        .chain(list(spec, "initContainers"))
+    let targets: BTreeSet<&str> = init_and_main(spec)
         .map(|container| text(container, "name"))
         .collect();
     for (i, container) in list(spec, "ephemeralContainers").iter().enumerate() {
@@ -87,7 +86,7 @@ fn container(errors: &mut Errors, path: &Path<'_>, container: &Value, role: Role
         quantity::requirements(errors, &path.field("resources"), resources);
     }
     security(errors, &path.field("securityContext"), container);
-    let sidecar = role == Role::Init && text(container, "restartPolicy") == "Always";
+    let sidecar = role == Role::Init && container.is_sidecar();
     if role == Role::Main || role == Role::Init && has(container, "restartPolicy") {
         restart::policy(errors, path, container);
     }

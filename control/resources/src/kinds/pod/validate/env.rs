@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::volumes::Volumes;
 use crate::{
     validate::{Errors, Path, fields, names, no_backsteps, required_text},
-    value::{get, has, list, text},
+    value::{get, has, text},
 };
 
 const MULTIPLE_SOURCES: &str = "may not have more than one field specified at a time";
@@ -19,10 +19,8 @@ pub(super) enum Exposure {
 
 /// `env` and `envFrom` of a container.
 pub(super) fn env(errors: &mut Errors, path: &Path<'_>, container: &Value, volumes: &Volumes<'_>) {
-    let at = path.field("env");
-    for (i, variable) in list(container, "env").iter().enumerate() {
-        let at = at.index(i);
-        fields::name(errors, &at, variable, "name", names::env_var);
+    fields::each(errors, path, container, "env", |errors, at, variable| {
+        fields::name(errors, at, variable, "name", names::env_var);
         if let Some(source) = get(variable, "valueFrom") {
             value_from(
                 errors,
@@ -32,14 +30,9 @@ pub(super) fn env(errors: &mut Errors, path: &Path<'_>, container: &Value, volum
                 volumes,
             );
         }
-    }
-    let at = path.field("envFrom");
-    for (i, source) in list(container, "envFrom").iter().enumerate() {
-        let at = at.index(i);
-        let prefix = text(source, "prefix");
-        if !prefix.is_empty() {
-            errors.invalid_each(&at.field("prefix"), prefix, names::env_var(prefix));
-        }
+    });
+    fields::each(errors, path, container, "envFrom", |errors, at, source| {
+        fields::name_or_empty(errors, at, source, "prefix", names::env_var);
         let found: Vec<&str> = ["configMapRef", "secretRef"]
             .into_iter()
             .filter(|f| has(source, f))
@@ -64,7 +57,7 @@ pub(super) fn env(errors: &mut Errors, path: &Path<'_>, container: &Value, volum
                 );
             }
         }
-    }
+    });
 }
 
 fn value_from(errors: &mut Errors, path: &Path<'_>, source: &Value, value: &str, volumes: &Volumes<'_>) {

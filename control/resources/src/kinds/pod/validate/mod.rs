@@ -29,8 +29,6 @@ use crate::{
     value::{get, list, text},
 };
 
-const NULL: &Value = &Value::Null;
-
 /// A new pod.
 pub(super) fn create(errors: &mut Errors, pod: &Value) {
     whole(errors, pod);
@@ -43,7 +41,7 @@ pub(super) fn create(errors: &mut Errors, pod: &Value) {
 /// Validates the rules that hold for every pod, also after an update.
 fn whole(errors: &mut Errors, pod: &Value) {
     meta::object(errors, pod, Scope::Namespaced, names::dns1123_subdomain);
-    spec(errors, &Path::root("spec"), get(pod, "spec").unwrap_or(NULL));
+    spec(errors, &Path::root("spec"), &pod["spec"]);
     volumes::ephemeral_claim_names(errors, pod);
     annotations::validate(errors, &Path::root("metadata.annotations"), pod);
     // Images are checked only in pods, because a template may hold a placeholder that a tool replaces.
@@ -72,7 +70,7 @@ pub(crate) fn template(errors: &mut Errors, path: &Path<'_>, template: &Value) {
     annotations::validate(errors, &path.field("annotations"), template);
     let at = path.field("spec");
     annotations::match_fields(errors, &at, template);
-    let pod_spec = get(template, "spec").unwrap_or(NULL);
+    let pod_spec = &template["spec"];
     spec(errors, &at, pod_spec);
     if !list(pod_spec, "ephemeralContainers").is_empty() {
         errors.forbidden(

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::{
-    validate::{Errors, Path, counter, exactly_one, fields, port, port_or_name, required_text},
+    validate::{Errors, Path, counter, exactly_one, fields, port_or_name, required_text},
     value::{get, has, int, list, text},
 };
 
@@ -67,11 +67,12 @@ fn handler(errors: &mut Errors, path: &Path<'_>, handler: &Value, kinds: &[&str]
         "must specify a handler type",
         "may not specify more than 1 handler type",
     );
-    let chosen = |kind: &str| get(handler, kind).filter(|_| first == Some(kind));
+
     if has(handler, "exec") && list(handler, "exec.command").is_empty() {
         errors.required(&path.field("exec").field("command"), "");
     }
-    if let Some(http) = chosen("httpGet") {
+    if first == Some("httpGet") {
+        let http = &handler["httpGet"];
         let at = path.field("httpGet");
         required_text(errors, &at, http, "path");
         port_or_name(errors, &at.field("port"), get(http, "port"));
@@ -89,19 +90,15 @@ fn handler(errors: &mut Errors, path: &Path<'_>, handler: &Value, kinds: &[&str]
             }
         }
     }
-    if let Some(tcp) = chosen("tcpSocket") {
-        port_or_name(errors, &path.field("tcpSocket").field("port"), get(tcp, "port"));
-    }
-    if let Some(grpc) = chosen("grpc") {
-        errors.enumerated(
-            &path.field("grpc").field("mode"),
-            get(grpc, "mode"),
-            &["Plaintext", "TLS"],
-        );
-        port(
+    if first == Some("tcpSocket") {
+        port_or_name(
             errors,
-            &path.field("grpc").field("port"),
-            int(grpc, "port").unwrap_or_default(),
+            &path.field("tcpSocket.port"),
+            get(handler, "tcpSocket.port"),
         );
+    }
+    if first == Some("grpc") {
+        fields::optional_choice(errors, path, handler, "grpc.mode", &["Plaintext", "TLS"]);
+        port_or_name(errors, &path.field("grpc.port"), get(handler, "grpc.port"));
     }
 }

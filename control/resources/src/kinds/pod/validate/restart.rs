@@ -1,6 +1,7 @@
 //! `restartPolicy` and `restartPolicyRules` of containers.
 
 use serde_json::Value;
+use skiff_objects::PodFacts as _;
 
 use crate::{
     validate::{Errors, Path, fields},
@@ -44,8 +45,8 @@ pub(super) fn policy(errors: &mut Errors, path: &Path<'_>, container: &Value) {
 /// Returns the names of the containers that may run again in a pod with `restartPolicy: Never`.
 pub(super) fn restartable(pod: &Value) -> Vec<&str> {
     let main = list(pod, "spec.containers");
-    let all = main.iter().chain(list(pod, "spec.initContainers"));
-    let restarts_all = all
+    let restarts_all = pod
+        .init_and_main_containers()
         .flat_map(|container| list(container, "restartPolicyRules"))
         .any(|rule| text(rule, "action") == RESTART_ALL);
     let restarts = |container: &&Value| {

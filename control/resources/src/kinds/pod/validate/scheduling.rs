@@ -106,11 +106,7 @@ fn affinity(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
         for (i, term) in list(node, PREFERRED).iter().enumerate() {
             let at = preferred.index(i);
             weight(errors, &at, term);
-            node_term(
-                errors,
-                &at.field("preference"),
-                get(term, "preference").unwrap_or(super::NULL),
-            );
+            node_term(errors, &at.field("preference"), &term["preference"]);
         }
     }
     for kind in ["podAffinity", "podAntiAffinity"] {
@@ -122,16 +118,10 @@ fn affinity(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
         for (i, term) in list(pods, REQUIRED).iter().enumerate() {
             pod_term(errors, &required.index(i), term);
         }
-        let preferred = at.field(PREFERRED);
-        for (i, term) in list(pods, PREFERRED).iter().enumerate() {
-            let at = preferred.index(i);
-            weight(errors, &at, term);
-            pod_term(
-                errors,
-                &at.field("podAffinityTerm"),
-                get(term, "podAffinityTerm").unwrap_or(super::NULL),
-            );
-        }
+        fields::each(errors, &at, pods, PREFERRED, |errors, at, term| {
+            weight(errors, at, term);
+            pod_term(errors, &at.field("podAffinityTerm"), &term["podAffinityTerm"]);
+        });
     }
 }
 

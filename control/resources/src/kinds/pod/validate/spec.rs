@@ -35,10 +35,7 @@ pub(crate) fn spec(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
         fields::optional_name(errors, path, spec, field, names::dns1123_subdomain);
     }
     for field in ["hostname", "subdomain"] {
-        let name = text(spec, field);
-        if !name.is_empty() {
-            errors.invalid_each(&path.field(field), name, names::dns1123_label(name));
-        }
+        fields::name_or_empty(errors, path, spec, field, names::dns1123_label);
     }
     let host_name = text(spec, "hostnameOverride");
     if has(spec, "hostnameOverride") {
@@ -61,12 +58,10 @@ pub(crate) fn spec(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
         i64::from(i32::MAX),
     );
 
-    let at = path.field("hostAliases");
-    for (i, alias) in list(spec, "hostAliases").iter().enumerate() {
-        let at = at.index(i);
+    fields::each(errors, path, spec, "hostAliases", |errors, at, alias| {
         ip(errors, &at.field("ip"), text(alias, "ip"));
-        fields::each_name(errors, &at, alias, "hostnames", names::dns1123_subdomain);
-    }
+        fields::each_name(errors, at, alias, "hostnames", names::dns1123_subdomain);
+    });
     if has(spec, "preemptionPolicy") {
         fields::choice(
             errors,

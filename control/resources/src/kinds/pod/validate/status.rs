@@ -118,7 +118,7 @@ fn claims(errors: &mut Errors, spec: &Value, status: &Value) {
 
 /// Returns the names of the resources and claims that each container of a list requests.
 fn requested<'a>(spec: &'a Value, field: &str) -> HashMap<&'a str, HashSet<String>> {
-    let of = |container: &'a Value| {
+    let entry = |container: &'a Value| {
         let claims = list(container, "resources.claims").iter().map(|claim| {
             format!("claim:{}/{}", text(claim, "name"), text(claim, "request"))
                 .trim_end_matches('/')
@@ -127,7 +127,7 @@ fn requested<'a>(spec: &'a Value, field: &str) -> HashMap<&'a str, HashSet<Strin
         let resources = entries(container, "resources.requests").map(|(name, _)| name.to_owned());
         (text(container, "name"), resources.chain(claims).collect())
     };
-    list(spec, field).iter().map(of).collect()
+    list(spec, field).iter().map(entry).collect()
 }
 
 fn extended_claim(errors: &mut Errors, path: &Path<'_>, claim: &Value, spec: &Value) {

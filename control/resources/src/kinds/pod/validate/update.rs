@@ -73,8 +73,10 @@ fn terminated(errors: &mut Errors, new: &Value, old: &Value) {
         let restartable: HashSet<&str> = super::restart::restartable(old).into_iter().collect();
         for (i, before) in list(old, "status.containerStatuses").iter().enumerate() {
             let name = text(before, "name");
-            let after = statuses.get(name).filter(|_| !restartable.contains(name));
-            if has(before, "state.terminated") && after.is_some_and(|s| !has(s, "state.terminated")) {
+            if has(before, "state.terminated")
+                && !restartable.contains(name)
+                && statuses.get(name).is_some_and(|s| !has(s, "state.terminated"))
+            {
                 errors.forbidden(
                     &path.index(i).field("state"),
                     "may not be transitioned to non-terminated state",

@@ -166,7 +166,7 @@ pub(super) fn ephemeral_claim_names(errors: &mut Errors, pod: &Value) {
         .collect();
     for (i, volume) in volumes.iter().enumerate().filter(|(_, v)| has(v, "ephemeral")) {
         let name = text(volume, "name");
-        let claim = format!("{pod_name}-{name}");
+        let claim = skiff_objects::ephemeral_claim_name(pod_name, name);
         for problem in names::dns1123_subdomain(&claim) {
             let detail = format!("PVC name {claim:?}: {problem}");
             errors.invalid(&path.index(i).field("name"), name, &detail);
@@ -212,27 +212,28 @@ pub(crate) fn host_path(errors: &mut Errors, path: &Path<'_>, source: &Value) {
     );
 }
 
+/// Requires the `path` of a file in a volume.
+fn file_path(errors: &mut Errors, path: &Path<'_>, file: &Value) {
+    if required_text(errors, path, file, "path") {
+        volume_path(errors, &path.field("path"), text(file, "path"));
+    }
+}
+
 /// `items` and modes of secrets and config maps.
 fn files(errors: &mut Errors, path: &Path<'_>, source: &Value) {
     file_mode(errors, &path.field("defaultMode"), int(source, "defaultMode"));
-    let items = path.field("items");
-    for (i, item) in list(source, "items").iter().enumerate() {
-        let at = items.index(i);
-        required_text(errors, &at, item, "key");
-        if required_text(errors, &at, item, "path") {
-            volume_path(errors, &at.field("path"), text(item, "path"));
-        }
+    fields::each(errors, path, source, "items", |errors, at, item| {
+        required_text(errors, at, item, "key");
+        file_path(errors, at, item);
         file_mode(errors, &at.field("mode"), int(item, "mode"));
-        ids(errors, &at, item, &["user"]);
-    }
+        ids(errors, at, item, &["user"]);
+    });
 }
 
 fn downward(errors: &mut Errors, path: &Path<'_>, source: &Value) {
     for file in list(source, "items") {
         // Kubernetes names no index here.
-        if required_text(errors, path, file, "path") {
-            volume_path(errors, &path.field("path"), text(file, "path"));
-        }
+        file_path(errors, path, file);
         match (get(file, "fieldRef"), get(file, "resourceFieldRef")) {
             (Some(field), other) => {
                 env::field_ref(errors, &path.field("fieldRef"), field, env::Exposure::File);
@@ -293,15 +294,11 @@ fn projected(errors: &mut Errors, path: &Path<'_>, source: &Value) {
                 "downwardAPI" => downward(errors, &at, source),
                 "serviceAccountToken" => {
                     token(errors, &at, source);
-                    if required_text(errors, path, source, "path") {
-                        volume_path(errors, &path.field("path"), text(source, "path"));
-                    }
+                    file_path(errors, path, source);
                 }
                 "clusterTrustBundle" => {
                     cluster_trust_bundle::projection(errors, &at, source);
-                    if required_text(errors, &at, source, "path") {
-                        volume_path(errors, &at.field("path"), text(source, "path"));
-                    }
+                    file_path(errors, &at, source);
                 }
                 "podCertificate" => pod_certificate_request::projection(errors, &at, source),
                 _ => {}
