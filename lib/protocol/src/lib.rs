@@ -15,6 +15,7 @@ pub mod names;
 pub mod placement;
 pub mod ports;
 pub mod privileges;
+pub mod release;
 pub mod selector;
 pub mod sleep;
 pub mod volume;
