@@ -30,7 +30,7 @@ pub fn from_certificate(der: &[u8]) -> Result<User, CertificateError> {
         .map(str::to_owned)
         .collect();
     groups.push("system:authenticated".into());
-    let credential = format!("X509SHA256={}", hex_sha256(der));
+    let credential = format!("X509SHA256={}", hex::encode(Sha256::digest(der)));
     Ok(User {
         name,
         uid: uid(subject)?,
@@ -62,7 +62,7 @@ fn uid(subject: &X509Name<'_>) -> Result<String, CertificateError> {
 /// is renewed with the same key. `None` when the certificate does not parse.
 pub fn key_hash(der: &[u8]) -> Option<String> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
-    Some(hex_sha256(certificate.public_key().raw))
+    Some(hex::encode(Sha256::digest(certificate.public_key().raw)))
 }
 
 /// Returns the last second since the epoch in which a certificate is valid; `None` if it does not parse.
@@ -77,13 +77,6 @@ pub fn not_before(der: &[u8]) -> Option<i64> {
     Some(certificate.validity().not_before.timestamp())
 }
 
-fn hex_sha256(bytes: &[u8]) -> String {
-    Sha256::digest(bytes)
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
-}
-
 /// Returns a certificate's authority key identifier in hex; `None` if it has none.
 pub fn issuer_key(der: &[u8]) -> Option<String> {
     use x509_parser::extensions::ParsedExtension;
@@ -93,7 +86,7 @@ pub fn issuer_key(der: &[u8]) -> Option<String> {
         ParsedExtension::AuthorityKeyIdentifier(authority) => authority.key_identifier.as_ref(),
         _ => None,
     })?;
-    Some(id.0.iter().map(|byte| format!("{byte:02x}")).collect())
+    Some(hex::encode(id.0))
 }
 
 /// Seconds from the start to the end of a certificate that skiff issues to its agent, in every release.

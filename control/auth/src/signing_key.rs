@@ -91,7 +91,7 @@ impl SigningKey {
     }
 
     /// Parses a key that the cluster has made. Its ID is its thumbprint (RFC 7638).
-    pub(crate) fn of_cluster(pem: &str) -> Result<Self, UnusableKey> {
+    pub(crate) fn parse_generated(pem: &str) -> Result<Self, UnusableKey> {
         let (pair, jwk) = Pair::parse(pem).ok_or(UnusableKey)?;
         let id = jwk.thumbprint(ThumbprintHash::SHA256).map_err(|_| UnusableKey)?;
         Self::new(pair, jwk, id)

@@ -7,7 +7,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use jsonwebtoken::{Validation, errors::ErrorKind};
+use jsonwebtoken::Validation;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -38,6 +38,15 @@ pub struct Request {
     pub secret: Option<(String, String)>,
     /// Node of the pod (name, uid).
     pub node: Option<(String, String)>,
+}
+
+impl Request {
+    fn user_name(&self) -> String {
+        format!(
+            "system:serviceaccount:{}:{}",
+            self.namespace, self.service_account
+        )
+    }
 }
 
 /// A verified token.
@@ -169,8 +178,8 @@ impl Tokens {
         }
         let mut all = self.issuer.keys.clone();
         for pem in keys {
-            let key =
-                SigningKey::of_cluster(pem).map_err(|e| TokenError::Invalid(format!("signing key: {e}")))?;
+            let key = SigningKey::parse_generated(pem)
+                .map_err(|e| TokenError::Invalid(format!("signing key: {e}")))?;
             all.push(Arc::new(key));
         }
         self.keys.store(Arc::new(all));
@@ -232,10 +241,7 @@ impl Tokens {
                 },
             },
             nbf: now,
-            sub: format!(
-                "system:serviceaccount:{}:{}",
-                request.namespace, request.service_account
-            ),
+            sub: request.user_name(),
         };
         let token = self.keys.load()[0]
             .sign(&claims)
@@ -269,10 +275,7 @@ impl Tokens {
         validation.validate_exp = false;
         validation.validate_nbf = false;
         let claims = jsonwebtoken::decode::<Claims>(token, &key.verifying, &validation)
-            .map_err(|e| match e.kind() {
-                ErrorKind::ExpiredSignature => TokenError::Expired,
-                _ => TokenError::Invalid(e.to_string()),
-            })?
+            .map_err(|e| TokenError::Invalid(e.to_string()))?
             .claims;
         if now >= claims.exp {
             return Err(TokenError::Expired);
@@ -292,12 +295,7 @@ impl Tokens {
             secret: bound.secret.map(Into::into),
             node: bound.node.map(Into::into),
         };
-        if claims.sub
-            != format!(
-                "system:serviceaccount:{}:{}",
-                request.namespace, request.service_account
-            )
-        {
+        if claims.sub != request.user_name() {
             return Err(invalid("subject and service account differ"));
         }
         let user = Arc::new(user(&request, &claims.jti));
@@ -373,10 +371,7 @@ fn user(request: &Request, token_id: &str) -> User {
         }
     }
     User {
-        name: format!(
-            "system:serviceaccount:{}:{}",
-            request.namespace, request.service_account
-        ),
+        name: request.user_name(),
         uid: request.service_account_uid.clone(),
         groups: vec![
             "system:serviceaccounts".into(),

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{CONTROLLERS, binding, object, rule, subject};
+use super::{binding, controller_role, object, rule, subject};
 
 /// Names and rules.
 type Roles = &'static [(&'static str, &'static [&'static str])];
@@ -174,15 +174,6 @@ const OTHER_CONTROLLERS: Roles = &[
             "create patch update @ core events.k8s.io : events",
         ],
     ),
-    (
-        "volumeattributesclass-protection-controller",
-        &[
-            "R @ core : persistentvolumeclaims",
-            "R @ core : persistentvolumes",
-            "R update @ storage.k8s.io : volumeattributesclasses",
-            "create patch update @ core events.k8s.io : events",
-        ],
-    ),
 ];
 
 const KUBE_SYSTEM_ROLES: Roles = &[
@@ -237,19 +228,13 @@ pub(super) fn objects() -> Vec<Value> {
     };
     let mut objects = vec![binding(
         "system:kube-dns",
-        "system:kube-dns",
         vec![subject("ServiceAccount/kube-dns")],
     )];
     for (name, rules) in CLUSTER_ROLES {
         objects.push(role("ClusterRole", "", name, rules));
     }
     for (name, rules) in OTHER_CONTROLLERS {
-        if !CONTROLLERS.iter().any(|(own, _)| own == name) {
-            let role_name = format!("system:controller:{name}");
-            let account = subject(&format!("ServiceAccount/{name}"));
-            objects.push(role("ClusterRole", "", &role_name, rules));
-            objects.push(binding(&role_name, &role_name, vec![account]));
-        }
+        objects.extend(controller_role(name, rules.iter().copied()));
     }
     for (name, rules) in KUBE_SYSTEM_ROLES {
         objects.push(role("Role", "kube-system", name, rules));

@@ -4,9 +4,10 @@
 //! A rule is written `verbs @ groups : resources`, or `verbs @ /paths`; `core` is the empty group, `R`, `W`
 //! and `RW` stand for the read verbs, the write verbs, and both.
 //!
-//! A role grants no more than its namesake in Kubernetes 1.37, and `docs/reference/security.md` lists the
-//! roles without one. The controllers in the server's process do not pass through authorization, so a role
-//! need not cover all that they do. Stored roles keep their rules: list one that you narrow in `retired.rs`.
+//! A role grants no more than the role of that name in Kubernetes 1.37, and `docs/reference/security.md`
+//! lists the roles that Kubernetes lacks. The controllers in the server's process do not pass through
+//! authorization, so a role need not cover all that they do. Stored roles keep their rules: list one that you
+//! narrow in `retired.rs`.
 
 mod add_ons;
 mod retired;
@@ -558,56 +559,28 @@ const WITHOUT_EVENTS: [&str; 4] = [
     "podcertificaterequestcleaner",
 ];
 
-/// ClusterRoleBindings: name and role, subjects (`Group/…` or `User/…`).
-const CLUSTER_ROLE_BINDINGS: &[(&str, &str, &[&str])] = &[
-    ("cluster-admin", "cluster-admin", &["Group/system:masters"]),
+/// ClusterRoleBindings: the name of the binding and its role, and subjects (`Group/…` or `User/…`).
+const CLUSTER_ROLE_BINDINGS: &[(&str, &[&str])] = &[
+    ("cluster-admin", &["Group/system:masters"]),
+    ("system:discovery", &["Group/system:authenticated"]),
+    ("system:basic-user", &["Group/system:authenticated"]),
     (
-        "system:discovery",
-        "system:discovery",
-        &["Group/system:authenticated"],
-    ),
-    (
-        "system:basic-user",
-        "system:basic-user",
-        &["Group/system:authenticated"],
-    ),
-    (
-        "system:public-info-viewer",
         "system:public-info-viewer",
         &["Group/system:authenticated", "Group/system:unauthenticated"],
     ),
+    ("system:monitoring", &["Group/system:monitoring"]),
     (
-        "system:monitoring",
-        "system:monitoring",
-        &["Group/system:monitoring"],
-    ),
-    (
-        "system:service-account-issuer-discovery",
         "system:service-account-issuer-discovery",
         &["Group/system:serviceaccounts"],
     ),
     (
         "system:cluster-trust-bundle-discovery",
-        "system:cluster-trust-bundle-discovery",
         &["Group/system:serviceaccounts"],
     ),
+    ("system:node-proxier", &["User/system:kube-proxy"]),
+    ("system:kube-scheduler", &["User/system:kube-scheduler"]),
+    ("system:volume-scheduler", &["User/system:kube-scheduler"]),
     (
-        "system:node-proxier",
-        "system:node-proxier",
-        &["User/system:kube-proxy"],
-    ),
-    (
-        "system:kube-scheduler",
-        "system:kube-scheduler",
-        &["User/system:kube-scheduler"],
-    ),
-    (
-        "system:volume-scheduler",
-        "system:volume-scheduler",
-        &["User/system:kube-scheduler"],
-    ),
-    (
-        "system:kube-controller-manager",
         "system:kube-controller-manager",
         &["User/system:kube-controller-manager"],
     ),
@@ -639,20 +612,24 @@ pub fn objects() -> Vec<Value> {
         role["rules"] = aggregated_rules(name);
         objects.push(role);
     }
-    for (name, role, subjects) in CLUSTER_ROLE_BINDINGS {
-        objects.push(binding(name, role, subjects.iter().map(|s| subject(s)).collect()));
+    for (name, subjects) in CLUSTER_ROLE_BINDINGS {
+        objects.push(binding(name, subjects.iter().map(|s| subject(s)).collect()));
     }
     for (name, rules) in CONTROLLERS {
-        let role_name = format!("system:controller:{name}");
-        let mut role = object("ClusterRole", "", &role_name);
         let events = (!WITHOUT_EVENTS.contains(name)).then_some(EVENTS);
-        role["rules"] = rules.iter().copied().chain(events).map(rule).collect();
-        objects.push(role);
-        let account = subject(&format!("ServiceAccount/{name}"));
-        objects.push(binding(&role_name, &role_name, vec![account]));
+        objects.extend(controller_role(name, rules.iter().copied().chain(events)));
     }
     objects.extend(add_ons::objects());
     objects
+}
+
+/// Returns the role of a controller, and its binding to the controller's service account.
+fn controller_role<'a>(name: &str, rules: impl Iterator<Item = &'a str>) -> [Value; 2] {
+    let role_name = format!("system:controller:{name}");
+    let mut role = object("ClusterRole", "", &role_name);
+    role["rules"] = rules.map(rule).collect();
+    let account = subject(&format!("ServiceAccount/{name}"));
+    [role, binding(&role_name, vec![account])]
 }
 
 fn aggregate_label(role: &str) -> String {
@@ -685,8 +662,8 @@ fn object(kind: &str, namespace: &str, name: &str) -> Value {
     json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": kind, "metadata": metadata})
 }
 
-fn binding(name: &str, role: &str, subjects: Vec<Value>) -> Value {
-    let mut binding = object("ClusterRoleBinding", "", name);
+fn binding(role: &str, subjects: Vec<Value>) -> Value {
+    let mut binding = object("ClusterRoleBinding", "", role);
     binding["roleRef"] =
         json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role});
     binding["subjects"] = subjects.into();

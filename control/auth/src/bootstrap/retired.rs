@@ -90,8 +90,8 @@ const RETIRED: &[(&str, &[&str])] = &[
 /// Returns the rules to remove from the default role of this name. A rule that differs from them in any way
 /// is an administrator's.
 pub fn retired_rules(role: &str) -> Vec<Value> {
-    let of_role = RETIRED.iter().filter(|(name, _)| *name == role);
-    of_role
+    let matching = RETIRED.iter().filter(|(name, _)| *name == role);
+    matching
         .flat_map(|(_, rules)| rules.iter().copied().map(rule))
         .collect()
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use skiff_formats::json::text;
 
 use crate::{Attributes, Decision, User};
@@ -97,15 +97,10 @@ impl Policy {
         let role_kind = text(binding, "roleRef.kind");
         let role = text(binding, "roleRef.name");
         let rules = self.find_role(role_kind, namespace.as_deref().unwrap_or_default(), role);
-        let missing_role = match rules {
-            Some(_) => None,
-            None => {
-                let kind = role_kind.to_lowercase();
-                Some(Arc::from(format!(
-                    "{kind}.rbac.authorization.k8s.io \"{role}\" not found"
-                )))
-            }
-        };
+        let missing_role = rules.is_none().then(|| {
+            let kind = role_kind.to_lowercase();
+            Arc::<str>::from(format!("{kind}.rbac.authorization.k8s.io \"{role}\" not found"))
+        });
         let rules = rules.unwrap_or_default();
         let name = match &namespace {
             Some(namespace) => format!("{}/{namespace}", text(binding, "metadata.name")),
@@ -118,11 +113,11 @@ impl Policy {
                 "User" => Subject::User(subject_name.to_owned()),
                 "Group" => Subject::Group(subject_name.to_owned()),
                 "ServiceAccount" => {
-                    let of = subject["namespace"]
+                    let namespace = subject["namespace"]
                         .as_str()
                         .or(namespace.as_deref())
                         .unwrap_or_default();
-                    Subject::User(format!("system:serviceaccount:{of}:{subject_name}"))
+                    Subject::User(format!("system:serviceaccount:{namespace}:{subject_name}"))
                 }
                 _ => continue,
             };
@@ -155,7 +150,7 @@ impl Policy {
             .flatten()
             .filter(move |grant| match &grant.namespace {
                 None => true,
-                Some(of) => !namespace.is_empty() && of == namespace,
+                Some(granted) => !namespace.is_empty() && granted == namespace,
             })
     }
 
@@ -180,13 +175,11 @@ impl Policy {
             held.extend(&everything);
         }
         held.extend(self.grants(user, namespace).flat_map(|g| g.rules.iter()));
-        let json = |rule: &&PolicyRule| serde_json::to_value(rule).unwrap_or_default();
-        let (paths, resources): (Vec<_>, Vec<_>) =
-            held.iter().partition(|rule| !rule.non_resource_urls.is_empty());
-        (
-            resources.iter().map(json).collect(),
-            paths.iter().map(json).collect(),
-        )
+        let (paths, resources): (Vec<_>, Vec<_>) = held
+            .into_iter()
+            .partition(|rule| !rule.non_resource_urls.is_empty());
+        let to_json = |rules: Vec<&PolicyRule>| Vec::from_iter(rules.iter().map(|rule| json!(rule)));
+        (to_json(resources), to_json(paths))
     }
 
     /// Returns an error for each role that does not exist, and to which a user is bound in a namespace.
@@ -224,12 +217,7 @@ impl Policy {
     /// The rules of the role a binding refers to, for [`Policy::escalates`].
     pub fn role_rules(&self, kind: &str, namespace: &str, name: &str) -> Option<Vec<Rule>> {
         let rules = self.find_role(kind, namespace, name)?;
-        Some(
-            rules
-                .iter()
-                .map(|rule| serde_json::to_value(rule).unwrap_or_default())
-                .collect(),
-        )
+        Some(rules.iter().map(|rule| json!(rule)).collect())
     }
 }
 
@@ -281,7 +269,7 @@ impl PolicyRule {
         self.resources.iter().any(|rule| match rule.split_once('/') {
             None => rule == "*" || (subresource.is_empty() && rule == resource),
             Some(("*", sub)) => sub == subresource,
-            Some((of, sub)) => of == resource && sub == subresource,
+            Some((parent, sub)) => parent == resource && sub == subresource,
         })
     }
 
@@ -369,8 +357,9 @@ fn resolve<'a>(
     roles: &BTreeMap<&'a str, &'a Value>,
     seen: &mut BTreeSet<&'a str>,
 ) -> BTreeSet<PolicyRule> {
-    let Some(role) = roles.get(name).filter(|_| seen.insert(name)) else {
-        return BTreeSet::new();
+    let role = match roles.get(name) {
+        Some(role) if seen.insert(name) => role,
+        _ => return BTreeSet::new(),
     };
     let Some(selectors) =
         skiff_formats::json::get(role, "aggregationRule.clusterRoleSelectors").and_then(Value::as_array)
