@@ -1,5 +1,5 @@
 //! Follows EndpointSlices: all of them through a watch, or a selection through the stream of
-//! `skiff_protocol::endpoints`. The watch is also the fallback where a server has no such stream.
+//! `skiff_protocol::endpoints`. The watch is also the fallback for a selection that is too large.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -239,8 +239,8 @@ impl<S: Slice> Follower<S> {
             .map_err(io::Error::other)?;
         let mut lines = match timeout(OPEN_TIMEOUT, self.client.request_stream(request)).await? {
             Ok(body) => body.lines().boxed(),
-            // The server is too old for this stream, or there are more keys than a request can hold.
-            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404 | 413) => {
+            // There are more keys than a request can hold.
+            Err(kube::Error::Api(status)) if status.code == 413 => {
                 return Err(io::Error::new(io::ErrorKind::Unsupported, status.message));
             }
             Err(error) => return Err(io::Error::other(error)),
@@ -328,11 +328,11 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_watch_stands_in_until_the_server_has_the_stream_and_a_torn_batch_is_dropped() {
+    async fn a_watch_stands_in_until_the_server_accepts_the_selection_and_a_torn_batch_is_dropped() {
         let slice = |name| json!({"metadata": {"name": name, "resourceVersion": "1"}, "addressType": "IPv4"});
         let add = |id, name| json!({"add": [id, slice(name)]});
         let mut answers = vec![
-            (403, json!({"kind": "Status", "code": 403}).to_string()),
+            (413, json!({"kind": "Status", "code": 413}).to_string()),
             (
                 200,
                 json!({"metadata": {"resourceVersion": "1"}, "items": [slice("listed")]}).to_string(),

@@ -11,6 +11,7 @@ pub mod events;
 pub mod items;
 pub mod readiness;
 pub mod retry;
+mod server_release;
 mod servers;
 mod thread;
 
@@ -27,6 +28,7 @@ use kube::Client;
 use skiff_streaming::transfer::Transfers;
 use skiff_tasks::Tasks;
 use tokio::sync::{Notify, watch};
+use tracing::{Instrument as _, info_span};
 
 pub use self::{address::AddressLookups, servers::FORWARDER_PORTS};
 use self::{
@@ -149,8 +151,11 @@ impl NodeContext {
             config,
             server,
         });
-        tasks.spawn(identity.run(transport, servers.authorities(), tasks.stop_token()));
-        tasks.spawn(servers.follow(context.client.clone(), tasks.stop_token()));
+        let renewal = identity.run(transport, servers.authorities());
+        tasks.spawn_until_stop(renewal.instrument(info_span!("certificate_renewal")));
+        let server_list = servers.follow(context.client.clone());
+        tasks.spawn_until_stop(server_list.instrument(info_span!("server_list")));
+        tasks.spawn_until_stop(server_release::check(Arc::clone(&context)));
         Ok(context)
     }
 

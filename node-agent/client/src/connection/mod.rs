@@ -123,9 +123,10 @@ impl Transport {
     }
 
     async fn call(self: Arc<Self>, mut request: Request<Body>) -> Result<Response<ResponseBody>, BoxError> {
-        let _permit = match is_urgent(request.uri()) {
-            true => None,
-            false => Some(self.permits.acquire(namespace(request.uri())).await),
+        let _permit = if is_urgent(request.uri()) {
+            None
+        } else {
+            Some(self.permits.acquire(namespace(request.uri())).await)
         };
         if may_be_shared(request.uri()) {
             request

@@ -209,9 +209,10 @@ async fn a_goaway_or_a_renewal_fails_no_request_and_ends_no_watch() {
     for is_renewal in [false, true] {
         let setup = Setup::new(MAX_STREAMS);
         let mut watch = setup.get(FLOOD).await.unwrap();
-        match is_renewal {
-            true => setup.transport.reconnect(),
-            false => setup.cause(Fault::GoAway).await,
+        if is_renewal {
+            setup.transport.reconnect();
+        } else {
+            setup.cause(Fault::GoAway).await;
         }
         assert_eq!(setup.renew().await, "2");
         let mut read = 0;

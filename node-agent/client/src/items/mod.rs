@@ -36,7 +36,7 @@ pub fn watch<K: Watched>(
 ) -> impl Stream<Item = watcher::Result<Event<K>>> + Send {
     let namespace = api.namespace().map(str::to_owned);
     let client = api.into_client();
-    let lister = match stand_in::of(&K::kind(&())) {
+    let lister = match stand_in::for_kind(&K::kind(&())) {
         Some(_) => asking_for_placeholders(client.clone()),
         None => client.clone(),
     };
@@ -71,8 +71,7 @@ fn bare<K: Watched>(metadata: ObjectMeta) -> Option<K> {
     Some(object)
 }
 
-/// Returns a client whose lists include the objects that the server itself cannot read. An older server
-/// ignores the header.
+/// Returns a client whose lists include the objects that the server itself cannot read.
 fn asking_for_placeholders(client: Client) -> Client {
     let service = tower::service_fn(move |mut request: Request<Body>| {
         let client = client.clone();
@@ -111,7 +110,7 @@ impl<K: Watched> Item<K> {
         let kind = K::kind(&());
         Undecodable::new(&version, &kind, &item.object["metadata"], &item.cause)
             .report("kubelet", |event| create_event(client.clone(), event));
-        let stand_in = stand_in::of(&kind).and_then(|build| K::deserialize(&build(&item)).ok());
+        let stand_in = stand_in::for_kind(&kind).and_then(|build| K::deserialize(&build(&item)).ok());
         stand_in.ok_or_else(|| Box::new(item.metadata))
     }
 }

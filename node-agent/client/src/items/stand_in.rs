@@ -11,7 +11,7 @@ const DENIED_SOURCES: &str = "nginx.ingress.kubernetes.io/denylist-source-range"
 const SATISFY: &str = "nginx.ingress.kubernetes.io/satisfy";
 
 /// Returns the function that builds the stand-in of a kind, if it has one.
-pub(super) fn of(kind: &str) -> Option<fn(&RawItem) -> Value> {
+pub(super) fn for_kind(kind: &str) -> Option<fn(&RawItem) -> Value> {
     match kind {
         "Pod" => Some(pod),
         "NetworkPolicy" => Some(network_policy),

@@ -158,7 +158,7 @@ mod tests {
             StdTcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap(),
             server.local_addr().unwrap().to_string(),
             dir.join("servers"),
-            TlsSource::of(tls),
+            TlsSource::fixed(tls),
             super::super::ThisMachine {
                 lookups: crate::address::tests::LOOKUPS,
                 published: None,

@@ -20,7 +20,6 @@ use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use skiff_protocol::names::pki::AUTHORITY;
 use skiff_support::AtomicFile;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::TlsSource;
@@ -50,7 +49,7 @@ impl NodeIdentity {
         let identity = Self {
             kubeconfig,
             node,
-            tls: TlsSource::of(tls),
+            tls: TlsSource::fixed(tls),
             renewals: watch::Sender::new(0),
             reported_ca: None,
         };
@@ -68,36 +67,32 @@ impl NodeIdentity {
     }
 
     /// Renews the certificate in the last third of its lifetime, and when the cluster announces CAs that
-    /// differ from those of the kubeconfig. Runs until `stop`.
+    /// differ from those of the kubeconfig.
     pub(crate) async fn run(
         mut self,
         transport: Arc<Transport>,
         mut announced: watch::Receiver<Option<String>>,
-        stop: CancellationToken,
     ) {
-        let work = async {
-            loop {
-                let authorities = announced.borrow_and_update().clone();
-                let pause = match self
-                    .reconcile(&transport, authorities.as_deref(), SystemTime::now())
-                    .await
-                {
-                    Ok(pause) => pause,
-                    Err(error) => {
-                        warn!(
-                            error = format!("{error:#}"),
-                            "failed to renew this node's certificate"
-                        );
-                        skiff_support::backoff::jittered(RETRY_DELAY)
-                    }
-                };
-                tokio::select! {
-                    () = tokio::time::sleep(pause) => {}
-                    Ok(()) = announced.changed() => {}
+        loop {
+            let authorities = announced.borrow_and_update().clone();
+            let pause = match self
+                .reconcile(&transport, authorities.as_deref(), SystemTime::now())
+                .await
+            {
+                Ok(pause) => pause,
+                Err(error) => {
+                    warn!(
+                        error = format!("{error:#}"),
+                        "failed to renew this node's certificate"
+                    );
+                    skiff_support::backoff::jittered(RETRY_DELAY)
                 }
+            };
+            tokio::select! {
+                () = tokio::time::sleep(pause) => {}
+                Ok(()) = announced.changed() => {}
             }
-        };
-        stop.run_until_cancelled(work).await;
+        }
     }
 
     async fn reconcile(

@@ -37,7 +37,6 @@ use tokio::{
     runtime::Handle,
     sync::{Notify, watch},
 };
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::AddressLookups;
@@ -132,38 +131,35 @@ impl Servers {
         self.node_count.clone()
     }
 
-    /// Keeps the server list and the CAs up to date, until `stop`.
-    pub(crate) async fn follow(self: Arc<Self>, client: Client, stop: CancellationToken) {
+    /// Keeps the server list and the CAs up to date.
+    pub(crate) async fn follow(self: Arc<Self>, client: Client) {
         let slices: Api<EndpointSlice> = Api::namespaced(client, "default");
         let config = watcher::Config::default().labels("kubernetes.io/service-name=kubernetes");
-        let work = async {
-            let mut slices = crate::retry::watch(slices, config);
-            let mut by_name = std::collections::BTreeMap::new();
-            let mut listing = None;
-            while let Some(event) = slices.next().await {
-                if let watcher::Event::InitApply(slice) | watcher::Event::Apply(slice) = &event {
-                    self.note_authorities(slice);
+        let mut slices = crate::retry::watch(slices, config);
+        let mut by_name = std::collections::BTreeMap::new();
+        let mut listing = None;
+        while let Some(event) = slices.next().await {
+            if let watcher::Event::InitApply(slice) | watcher::Event::Apply(slice) = &event {
+                self.note_authorities(slice);
+            }
+            match event {
+                watcher::Event::Init => listing = Some(std::collections::BTreeMap::new()),
+                watcher::Event::InitApply(slice) => {
+                    let list = listing.get_or_insert_default();
+                    list.insert(slice.metadata.name.clone(), addresses(&slice));
                 }
-                match event {
-                    watcher::Event::Init => listing = Some(std::collections::BTreeMap::new()),
-                    watcher::Event::InitApply(slice) => {
-                        let list = listing.get_or_insert_default();
-                        list.insert(slice.metadata.name.clone(), addresses(&slice));
-                    }
-                    watcher::Event::InitDone => by_name = listing.take().unwrap_or_default(),
-                    watcher::Event::Apply(slice) => {
-                        by_name.insert(slice.metadata.name.clone(), addresses(&slice));
-                    }
-                    watcher::Event::Delete(slice) => {
-                        by_name.remove(&slice.metadata.name);
-                    }
+                watcher::Event::InitDone => by_name = listing.take().unwrap_or_default(),
+                watcher::Event::Apply(slice) => {
+                    by_name.insert(slice.metadata.name.clone(), addresses(&slice));
                 }
-                if listing.is_none() {
-                    self.update_list(by_name.values().flatten().cloned().collect());
+                watcher::Event::Delete(slice) => {
+                    by_name.remove(&slice.metadata.name);
                 }
             }
-        };
-        stop.run_until_cancelled(work).await;
+            if listing.is_none() {
+                self.update_list(by_name.values().flatten().cloned().collect());
+            }
+        }
     }
 
     fn note_authorities(&self, slice: &EndpointSlice) {

@@ -10,7 +10,7 @@ use rustls::ClientConfig;
 pub(crate) struct TlsSource(Arc<RwLock<Arc<ClientConfig>>>);
 
 impl TlsSource {
-    pub(super) fn of(config: ClientConfig) -> Self {
+    pub(super) fn fixed(config: ClientConfig) -> Self {
         Self(Arc::new(RwLock::new(Arc::new(config))))
     }
 
