@@ -46,9 +46,10 @@ pub(crate) mod tests {
     use futures::FutureExt as _;
     use serde_json::json;
     use skiff_protocol::volume::UNCONFIRMED_RESTORE;
-    use skiff_store::{Op, Txn};
+    use skiff_store::Op;
 
     use super::*;
+    use crate::keyspace;
 
     pub(crate) async fn set_pending(store: &Store, is_pending: bool) {
         let annotations = is_pending.then(|| json!({UNCONFIRMED_RESTORE: "true"}));
@@ -58,11 +59,9 @@ pub(crate) mod tests {
                 .into(),
             revision_at: None,
         };
-        let txn = Txn {
-            compare: Vec::new(),
-            ops: vec![Op::Put(record_key(), value)],
-        };
-        store.commit(txn).await.unwrap();
+        keyspace::commit(store, None, Op::Put(record_key(), value))
+            .await
+            .unwrap();
     }
 
     #[tokio::test]

@@ -67,7 +67,7 @@ impl Converter for WebhookConverter {
             .0
             .post_json(
                 storage,
-                &Remote::of(&webhook["clientConfig"]),
+                &Remote::from_config(&webhook["clientConfig"]),
                 &review,
                 TIMEOUT,
                 MAX_RESPONSE,

@@ -32,8 +32,8 @@ pub const VERSION_HEADER: &str = "skiff-version";
 pub struct Announcement {
     /// [`ADDRESS_HEADER`].
     pub address: Option<String>,
-    /// [`VERSION_HEADER`]; release 0.1.0 sends none.
-    pub version: Option<String>,
+    /// [`VERSION_HEADER`].
+    pub version: String,
 }
 
 /// The purpose of a stream that a member opens.
@@ -82,17 +82,6 @@ pub const MEMBERS_PATH: &str = "/skiff/v1/members";
 
 /// The prefix of the store keys that hold the leases of the API's virtual IPs; the address follows.
 pub const VIRTUAL_IP_PREFIX: &str = "/skiff-virtual-ips/";
-
-/// The sender of a request about members.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Requester {
-    /// An unauthenticated client, which needs a token.
-    Anyone,
-    /// An administrator.
-    Administrator,
-    /// Another member.
-    Member(u64),
-}
 
 /// The identifiers of a connection's certificate; empty without one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -190,13 +179,7 @@ pub trait Members: Send + Sync + 'static {
     fn accept(&self, member: u64, kind: StreamKind, announced: &Announcement, stream: BoxStream);
 
     /// Answers a request below [`MEMBERS_PATH`] in JSON.
-    async fn answer(
-        &self,
-        asker: Requester,
-        method: &Method,
-        path: &str,
-        body: Bytes,
-    ) -> Result<Value, Status>;
+    async fn answer(&self, method: &Method, path: &str, body: Bytes) -> Result<Value, Status>;
 
     /// Returns this member's ID.
     fn id(&self) -> u64;

@@ -47,12 +47,7 @@ impl EncodeLabelValue for Verb {
 }
 
 /// The metrics of the server.
-#[derive(Clone)]
 pub(crate) struct Metrics {
-    inner: Arc<Inner>,
-}
-
-struct Inner {
     prometheus: RwLock<Prometheus>,
     requests: LiveFamily<RequestLabels, Counter>,
     durations: LiveFamily<DurationLabels, Histogram>,
@@ -152,13 +147,11 @@ impl Metrics {
             gauge
         });
         Self {
-            inner: Arc::new(Inner {
-                prometheus: RwLock::new(prometheus),
-                requests,
-                durations,
-                watches,
-                store,
-            }),
+            prometheus: RwLock::new(prometheus),
+            requests,
+            durations,
+            watches,
+            store,
         }
     }
 
@@ -180,15 +173,14 @@ impl Metrics {
             subresource,
             code,
         };
-        self.inner.requests.with(labels, Counter::inc);
+        self.requests.with(labels, Counter::inc);
         if info.verb != "watch" {
             let labels = DurationLabels {
                 verb,
                 resource,
                 subresource,
             };
-            self.inner
-                .durations
+            self.durations
                 .with(labels, |series| series.observe(took.as_secs_f64()));
         }
     }
@@ -198,23 +190,23 @@ impl Metrics {
             group: resource.group.clone(),
             resource: resource.plural.clone(),
         };
-        let gauge = self.inner.watches.with(labels, Gauge::clone);
+        let gauge = self.watches.with(labels, Gauge::clone);
         gauge.inc();
         WatchGuard(gauge)
     }
 
     pub(crate) fn register(&self, add: impl FnOnce(&mut Prometheus)) {
-        add(&mut self.inner.prometheus.write());
+        add(&mut self.prometheus.write());
     }
 
     /// Returns the text exposition.
     pub(crate) fn text(&self, stats: &StoreStats) -> String {
-        for (gauge, (.., read)) in self.inner.store.iter().zip(STORE_GAUGES) {
+        for (gauge, (.., read)) in self.store.iter().zip(STORE_GAUGES) {
             gauge.set(i64::try_from(read(stats)).unwrap_or(i64::MAX));
         }
         let mut out = String::new();
         // Writing into a string does not fail.
-        let _ = prometheus_client::encoding::text::encode(&mut out, &self.inner.prometheus.read());
+        let _ = prometheus_client::encoding::text::encode(&mut out, &self.prometheus.read());
         out
     }
 }

@@ -10,6 +10,7 @@ use http::{HeaderMap, HeaderValue, Response, header};
 use serde_json::Value;
 use skiff_resources::{Resource, value::list};
 use skiff_schema::openapi::{self, CustomRow, Edition, Row, Subresource};
+use skiff_tasks::offload;
 
 use crate::{
     emulation::{Emulation, PerVersion},
@@ -129,7 +130,7 @@ impl OpenApi {
         let resources = groups.get(name).ok_or_else(Status::no_such_path)?;
         let bytes = match built_in(storage, emulation, name, resources) {
             Some(document) => document.bytes.clone(),
-            None => run_blocking(|| v3(storage, emulation, resources)),
+            None => offload::in_place(|| v3(storage, emulation, resources)),
         };
         let document = Document {
             path: name.to_owned(),
@@ -155,7 +156,7 @@ impl OpenApi {
         let resources: Vec<_> = self.catalog.resources().iter().map(Arc::as_ref).collect();
         let build = |rows: &[Row<'_>]| build(rows, self.catalog.emulation().edition());
         let document = cell.get_or_init(|| {
-            run_blocking(|| Document::new(String::new(), with_rows(storage, &resources, build)))
+            offload::in_place(|| Document::new(String::new(), with_rows(storage, &resources, build)))
         });
         cached(document, kind, headers)
     }
@@ -200,7 +201,7 @@ fn built_in(
             .map(|(path, resources)| Document::new(path, v3(storage, emulation, &resources)))
             .collect()
     };
-    let documents = BUILT_IN.get_or_init(emulation.version(), || run_blocking(build));
+    let documents = BUILT_IN.get_or_init(emulation.version(), || offload::in_place(build));
     documents.iter().find(|document| document.path == path)
 }
 
@@ -218,13 +219,6 @@ fn v3_hash(storage: &Storage, emulation: &Emulation, path: &str, resources: &[&R
         ));
     }
     openapi::hash(identity.as_bytes())
-}
-
-fn run_blocking<T>(build: impl FnOnce() -> T) -> T {
-    match tokio::runtime::Handle::try_current().map(|h| h.runtime_flavor()) {
-        Ok(tokio::runtime::RuntimeFlavor::MultiThread) => tokio::task::block_in_place(build),
-        _ => build(),
-    }
 }
 
 fn cached(document: &Document, kind: &'static str, headers: &HeaderMap) -> Response<Body> {

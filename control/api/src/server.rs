@@ -141,7 +141,8 @@ impl Server {
             administration: config.administration,
             // The leader counts relayed reads among this member's connections, and Raft's connections must
             // still fit.
-            strangers: Default::default(),
+            unauthenticated: Default::default(),
+            old_peers: Default::default(),
             relayed_reads: RelayedReads::new(listener::connection_share() / 2),
             audit: match &config.audit {
                 Some(config) => Some(Arc::new(audit::Audit::open(config, storage.store(), &tasks)?)),

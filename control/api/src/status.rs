@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
+use skiff_protocol::release::{self, TooOld};
 use skiff_resources::{FieldError, Resource, validate::MAX_ERRORS};
 use skiff_schema::PatchError;
 
@@ -25,13 +26,31 @@ pub(crate) fn clip(text: &str, most: usize) -> Cow<'_, str> {
     format!("{head}...{tail}").into()
 }
 
+/// Joins error messages as Kubernetes does: several stand in brackets.
+pub(crate) fn aggregate(messages: &[String]) -> String {
+    match messages {
+        [one] => one.clone(),
+        many => format!("[{}]", many.join(", ")),
+    }
+}
+
 /// Returns the error for a field with an invalid value. `detail` starts with that value, if the message shows
 /// it.
 pub(crate) fn invalid_value(field: &str, detail: impl std::fmt::Display) -> FieldError {
+    field_error("FieldValueInvalid", field, format!("Invalid value: {detail}"))
+}
+
+/// Returns the error for a field that may not be set.
+pub(crate) fn forbidden_field(field: &str, why: impl std::fmt::Display) -> FieldError {
+    field_error("FieldValueForbidden", field, format!("Forbidden: {why}"))
+}
+
+/// Returns an error that no stored object is excused from.
+pub(crate) fn field_error(reason: &'static str, field: &str, message: impl Into<String>) -> FieldError {
     FieldError {
-        reason: "FieldValueInvalid",
+        reason,
         field: field.to_owned(),
-        message: format!("Invalid value: {detail}"),
+        message: message.into(),
         rule: None,
     }
 }
@@ -125,8 +144,13 @@ impl Status {
         self
     }
 
-    fn with_causes(mut self, causes: Vec<Cause>) -> Self {
-        self.details.get_or_insert_default().causes = causes;
+    /// Adds an entry to `details.causes`. Empty texts are left out of it.
+    pub fn with_cause(mut self, reason: &str, message: &str, field: &str) -> Self {
+        self.details.get_or_insert_default().causes.push(Cause {
+            reason: reason.into(),
+            message: message.into(),
+            field: field.into(),
+        });
         self
     }
 
@@ -168,7 +192,12 @@ impl Status {
             "Operation cannot be fulfilled on {} \"{name}\": {why}",
             qualified(resource)
         );
-        Self::new(409, "Conflict", message).about(name, &resource.group, &resource.plural)
+        Self::conflicting(message).about(name, &resource.group, &resource.plural)
+    }
+
+    /// 409 for a request that concerns no object.
+    pub fn conflicting(message: impl Into<String>) -> Self {
+        Self::new(409, "Conflict", message)
     }
 
     /// 409 for a stale resourceVersion.
@@ -187,22 +216,18 @@ impl Status {
 
     /// 422 for a field of a request's options, which are of this `kind`.
     pub(crate) fn invalid_option(kind: &str, reason: &'static str, field: &str, message: String) -> Self {
-        let field = field.to_owned();
-        Self::invalid_kind(
-            "meta.k8s.io",
-            kind,
-            "",
-            &[FieldError {
-                reason,
-                field,
-                message,
-                rule: None,
-            }],
-        )
+        Self::invalid_kind("meta.k8s.io", kind, "", &[field_error(reason, field, message)])
+    }
+
+    /// 422 for an option with a `value` that is not among the `supported` ones.
+    pub(crate) fn unsupported_option(kind: &str, field: &str, value: &str, supported: &[&str]) -> Self {
+        let supported = supported.join("\", \"");
+        let message = format!("Unsupported value: {value}: supported values: \"{supported}\"");
+        Self::invalid_option(kind, "FieldValueNotSupported", field, message)
     }
 
     /// 403 for a request that concerns no object.
-    pub(crate) fn denied(message: impl Into<String>) -> Self {
+    pub fn denied(message: impl Into<String>) -> Self {
         Self::new(403, "Forbidden", message)
     }
 
@@ -232,25 +257,12 @@ impl Status {
         if !omitted.is_empty() {
             texts.push("and more".into());
         }
-        let text = match texts.as_slice() {
-            [one] => one.clone(),
-            many => format!("[{}]", many.join(", ")),
-        };
-        let causes = errors
-            .iter()
-            .map(|e| Cause {
-                reason: e.reason.to_owned(),
-                message: e.message.clone(),
-                field: e.field.clone(),
-            })
-            .collect();
-        Self::new(
-            422,
-            "Invalid",
-            format!("{} \"{name}\" is invalid: {text}", qualify(kind, group)),
-        )
-        .about(name, group, kind)
-        .with_causes(causes)
+        let text = aggregate(&texts);
+        let message = format!("{} \"{name}\" is invalid: {text}", qualify(kind, group));
+        let status = Self::new(422, "Invalid", message).about(name, group, kind);
+        errors.iter().fold(status, |status, e| {
+            status.with_cause(e.reason, &e.message, &e.field)
+        })
     }
 
     /// 400.
@@ -306,31 +318,18 @@ impl Status {
 
     /// 504 for a future revision.
     pub fn too_large_version(requested: u64, current: u64) -> Self {
-        let mut status = Self::new(
-            504,
-            "Timeout",
-            format!("Timeout: Too large resource version: {requested}, current: {current}"),
+        let message = format!("Timeout: Too large resource version: {requested}, current: {current}");
+        Self::new(504, "Timeout", message).retry_after(1).with_cause(
+            "ResourceVersionTooLarge",
+            "Too large resource version",
+            "",
         )
-        .retry_after(1);
-        status.details.get_or_insert_default().causes = vec![Cause {
-            reason: "ResourceVersionTooLarge".into(),
-            message: "Too large resource version".into(),
-            field: String::new(),
-        }];
-        status
     }
 
     /// 500.
     pub fn internal(message: impl std::fmt::Display) -> Self {
-        Self::new(
-            500,
-            "InternalError",
-            format!("Internal error occurred: {message}"),
-        )
-        .with_causes(vec![Cause {
-            message: message.to_string(),
-            ..Cause::default()
-        }])
+        let whole = format!("Internal error occurred: {message}");
+        Self::new(500, "InternalError", whole).with_cause("", &message.to_string(), "")
     }
 
     /// 500 without a reason, which Kubernetes answers for some faults of a client.
@@ -363,16 +362,10 @@ impl Status {
                 Self::new(422, "Invalid", error.to_string()).about("", "", "")
             }
             PatchError::Conflicts(ref conflicts) => {
-                let message = error.to_string();
-                let causes = conflicts
-                    .iter()
-                    .map(|c| Cause {
-                        reason: "FieldManagerConflict".into(),
-                        message: c.message.clone(),
-                        field: c.field.clone(),
-                    })
-                    .collect();
-                Self::new(409, "Conflict", message).with_causes(causes)
+                let status = Self::conflicting(error.to_string());
+                conflicts.iter().fold(status, |status, c| {
+                    status.with_cause("FieldManagerConflict", &c.message, &c.field)
+                })
             }
         }
     }
@@ -492,6 +485,13 @@ pub(crate) fn deleted_unread(resource: &Resource, name: &str) -> Bytes {
     wire.to_bytes()
 }
 
+/// Agents of every release retry after a 426, and leave their pods and volumes as they are.
+impl From<TooOld> for Status {
+    fn from(error: TooOld) -> Self {
+        Self::new(426, release::REASON, error.to_string())
+    }
+}
+
 impl From<skiff_resources::DefaultsTooLarge> for Status {
     fn from(error: skiff_resources::DefaultsTooLarge) -> Self {
         Self::too_large(error)
@@ -503,9 +503,7 @@ impl From<skiff_store::Error> for Status {
         use skiff_store::Error;
         match error {
             // Writers handle conflicts themselves; one that gets here lost a race that it could not resolve.
-            Error::Conflict { .. } => Self::new(
-                409,
-                "Conflict",
+            Error::Conflict { .. } => Self::conflicting(
                 "the object has been modified; please apply your changes to the latest version and try again",
             ),
             Error::Compacted { requested, oldest } => {

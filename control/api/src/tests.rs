@@ -22,8 +22,8 @@ const LAYERS: &[&str] = &[
     "storage",
     "metrics response",
     "request tunnels",
-    "administration budget emulation members selector",
-    "component confirmation earlier_releases front_proxy profile range recent series status",
+    "administration budget earlier_releases emulation members selector",
+    "component confirmation front_proxy keyspace old_peers profile range recent series status",
 ];
 
 fn layer(module: &str) -> Option<usize> {

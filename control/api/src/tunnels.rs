@@ -48,6 +48,15 @@ pub(crate) fn holding(stream: impl Duplex + 'static, guard: impl Send + Unpin + 
     })
 }
 
+/// Spawns a task that serves one stream, and ends with it.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the other end of the connection sees the task die"
+)]
+pub(crate) fn spawn_for_stream(task: impl Future<Output: Send + 'static> + Send + 'static) {
+    tokio::spawn(task);
+}
+
 type StreamRequest = oneshot::Sender<Result<yamux::Stream, yamux::ConnectionError>>;
 
 /// A tunnel is assumed to be alive for this long after the node's last answer.
@@ -126,10 +135,10 @@ impl Tunnels {
             tokio::select! {
                 biased;
                 stream = newest_first => return stream.ok_or_else(|| {
-                    match tunnels.iter().any(|tunnel| tunnel.room.available_permits() == 0) {
-                        true => Status::unavailable(format!("node \"{node}\" has too many streams")),
-                        false => gone(),
+                    if tunnels.iter().any(|tunnel| tunnel.room.available_permits() == 0) {
+                        return Status::unavailable(format!("node \"{node}\" has too many streams"));
                     }
+                    gone()
                 }),
                 () = added => {}
             }

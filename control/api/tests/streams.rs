@@ -341,19 +341,19 @@ async fn packets_are_carried_for_nodes_only() -> anyhow::Result<()> {
     let (cluster, admin) = cluster_with_pod().await?;
     let headers = [("connection", "Upgrade"), ("upgrade", "skiff-packets/1")];
     let path = "/skiff/v1/nodes/n1/packets";
-    let of = |name: &str, groups: &[&str]| cluster.client(Some(&cluster.identity(name, groups)?));
+    let user = |name: &str, groups: &[&str]| cluster.client(Some(&cluster.identity(name, groups)?));
     for (name, client) in [
         ("nobody", cluster.client(None)?),
-        ("a user", of("bob", &[])?),
-        ("a node's name without its group", of("system:node:n2", &[])?),
-        ("the group without a node's name", of("bob", &["system:nodes"])?),
+        ("a user", user("bob", &[])?),
+        ("a node's name without its group", user("system:node:n2", &[])?),
+        ("the group without a node's name", user("bob", &["system:nodes"])?),
     ] {
         let answer = client.open("GET", path, &headers, "").await?;
         assert_eq!(answer.status(), 403, "{name}");
     }
     let answer = admin.open("GET", path, &headers, "").await?;
     assert_eq!(answer.status(), 403, "an administrator is no node");
-    let node = of("system:node:n2", &["system:nodes"])?;
+    let node = user("system:node:n2", &["system:nodes"])?;
     let answer = node.open("GET", path, &headers, "").await?;
     assert_eq!(answer.status(), 101);
     let mut io = TokioIo::new(hyper::upgrade::on(answer).await?);
@@ -362,6 +362,44 @@ async fn packets_are_carried_for_nodes_only() -> anyhow::Result<()> {
     io.read_exact(&mut back).await?;
     assert_eq!(&back, b"packet");
     drop(io);
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_agent_before_0_5_0_is_refused_with_the_step_to_take_and_keeps_its_lease() -> anyhow::Result<()> {
+    const STEP: &str = "upgrade that machine to 0.5.0 first";
+    const TUNNEL: &str = "/skiff/v1/nodes/n1/tunnel";
+    const PODS: &str = "/api/v1/pods?fieldSelector=spec.nodeName%3Dn1";
+    let cluster = Cluster::start().await?;
+    let agent = cluster.client(Some(&cluster.agent_identity("n1")?))?;
+    let node = json!({"metadata": {"name": "n1"}});
+    // Without a request for a tunnel, this may be a script with the node's certificate.
+    assert_eq!(agent.post("/api/v1/nodes", &node).await?.code, 201);
+
+    let upgrade = [("connection", "Upgrade"), ("upgrade", "skiff-tunnel/1")];
+    for (path, headers) in [(TUNNEL, &upgrade[..]), (TUNNEL, &upgrade), (PODS, &[])] {
+        let refusal = agent.send("GET", path, headers, "").await?;
+        assert_eq!(refusal.code, 426, "{path}");
+        assert!(refusal.json()["message"].to_string().contains(STEP));
+    }
+    let events = cluster.admin()?.get(&format!("{DEFAULT}/events")).await?.json();
+    let [event] = &events["items"].as_array().unwrap()[..] else {
+        panic!("{events}")
+    };
+    assert_eq!(event["involvedObject"]["name"], "n1");
+    assert!(event["message"].to_string().contains(STEP));
+
+    let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+    assert_eq!(agent.get("/api/v1/nodes/n1").await?.code, 200);
+    assert_eq!(agent.post(leases, &node).await?.code, 201);
+    assert_eq!(agent.get("/readyz").await?.code, 200);
+
+    let kubectl = [("user-agent", "kubectl/v1.37.0")];
+    assert_eq!(agent.send("GET", PODS, &kubectl, "").await?.code, 200);
+    let upgraded = ("user-agent", "kubelet/v1.37.0 (linux/amd64) skiff/0.5.0-dev");
+    let headers = [upgrade[0], upgrade[1], upgraded];
+    assert_eq!(agent.open("GET", TUNNEL, &headers, "").await?.status(), 101);
     cluster.stop().await;
     Ok(())
 }

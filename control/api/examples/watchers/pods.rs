@@ -73,7 +73,7 @@ impl Change {
     }
 
     /// Extracts the change from an event in any encoding.
-    pub fn of(event: &[u8]) -> anyhow::Result<Self> {
+    pub fn parse(event: &[u8]) -> anyhow::Result<Self> {
         let mark = memchr::memchr(b'#', event).context("an event without a mark")?;
         let mut parts = event[mark + 1..].split(|byte| *byte == b'#');
         let mut number = || -> anyhow::Result<u64> {

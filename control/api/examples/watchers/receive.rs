@@ -149,7 +149,7 @@ impl Sampled {
             seen.bytes += bytes.len();
             rest.extend_from_slice(&bytes);
             while let Some(length) = self.form.event(&rest) {
-                let change = Change::of(&rest.split_to(length))?;
+                let change = Change::parse(&rest.split_to(length))?;
                 seen.order.push(change.number);
                 seen.late.push(now.saturating_sub(change.sent));
             }

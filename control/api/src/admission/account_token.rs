@@ -33,12 +33,7 @@ pub(super) fn fill(storage: &Storage, secret: &mut Value) -> Result<(), Status> 
     if secret["type"] != TYPE || secret["immutable"] == true {
         return Ok(());
     }
-    let noted = |what: &str| {
-        let key = format!("kubernetes.io/service-account.{what}");
-        secret["metadata"]["annotations"][key]
-            .as_str()
-            .unwrap_or_default()
-    };
+    let noted = |name: &str| meta::annotation(secret, &format!("kubernetes.io/service-account.{name}"));
     let namespace = meta::namespace(secret);
     let account = noted("name");
     // An unreadable account gets no token.

@@ -37,9 +37,10 @@ pub(crate) fn fill_requester(resource: &Resource, user: &User, object: &mut Valu
 
 /// Gives timestamps to the conditions that lack them.
 pub(super) fn date_conditions(attributes: &Attributes<'_>, object: &mut Value) {
-    let Some(old) = attributes.old.filter(|_| is_request(attributes.resource)) else {
+    let Some(old) = attributes.old else { return };
+    if !is_request(attributes.resource) {
         return;
-    };
+    }
     let now = json!(meta::rfc3339(meta::now()));
     for condition in list_mut(object, "status.conditions") {
         let mut stored = list(old, "status.conditions").iter();

@@ -15,12 +15,10 @@ pub(super) fn newest(
     plural: &str,
     is_default: fn(&Value) -> bool,
 ) -> Result<Option<String>, Status> {
-    let Some(row) = storage.any_version(group, plural) else {
-        return Ok(None);
-    };
+    let row = storage.built_in(group, plural)?;
     // An unreadable class cannot serve as the default, and must not stop the creation of claims and
     // Ingresses.
-    let classes = storage.all(row, "")?.1;
+    let classes = storage.all(row, "")?;
     let newest = classes
         .iter()
         .filter(|class| is_default(class))

@@ -2,10 +2,12 @@
 
 use serde_json::Value;
 use skiff_formats::json::{flag, list, list_mut, set_default};
-use skiff_resources::FieldError;
 
 use super::Attributes;
-use crate::{status::Status, storage::meta};
+use crate::{
+    status::{Status, forbidden_field},
+    storage::meta,
+};
 
 const LABEL: &str = "resource.kubernetes.io/admin-access";
 /// The lists in a ResourceClaim or its template whose items can ask for admin access, each with the field
@@ -42,14 +44,11 @@ pub(super) fn check_admin_access(attributes: &Attributes<'_>, object: &Value) ->
     for (items, field) in REQUESTS {
         let position = |object| list(object, items).iter().position(|item| flag(item, field));
         if let (Some(index), None) = (position(object), attributes.old.and_then(position)) {
-            let error = FieldError {
-                reason: "FieldValueForbidden",
-                field: format!("{}[{index}].adminAccess", items.replace("spec.spec", "spec")),
-                message: format!(
-                    "Forbidden: admin access to devices requires the `{LABEL}: true` label on the containing namespace"
-                ),
-                rule: None,
-            };
+            let field = format!("{}[{index}].adminAccess", items.replace("spec.spec", "spec"));
+            let why = format!(
+                "admin access to devices requires the `{LABEL}: true` label on the containing namespace"
+            );
+            let error = forbidden_field(&field, why);
             return Err(Status::invalid(resource, meta::name(object), &[error]));
         }
     }

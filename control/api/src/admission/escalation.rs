@@ -76,7 +76,7 @@ pub(super) fn check(
     let Some(wanted) = wanted else {
         // A role that does not exist yet, or cannot be read, could come to allow anything.
         let (plural, name) = &asked;
-        let role = storage.resource(GROUP, "v1", plural).unwrap_or(resource);
+        let role = storage.built_in(GROUP, plural).unwrap_or(resource);
         return Err(Status::not_found(role, name));
     };
     let Some(rule) = policy.escalates(&ctx.user, namespace, &wanted) else {

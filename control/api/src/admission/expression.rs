@@ -140,7 +140,7 @@ impl Conditions {
 
     /// Whether all conditions hold. One that is false outweighs any that fail, whose first error is returned
     /// otherwise.
-    pub(super) fn hold(&self, input: Input<'_>) -> Result<bool, ExpressionError> {
+    pub(super) fn are_met(&self, input: Input<'_>) -> Result<bool, ExpressionError> {
         if self.0.is_empty() {
             return Ok(true);
         }

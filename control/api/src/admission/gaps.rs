@@ -2,13 +2,13 @@
 
 use serde_json::Value;
 use skiff_protocol::names::load_balancer::DISABLED_MARKER;
-use skiff_resources::{
-    FieldError,
-    gaps::{self, Verdict},
-};
+use skiff_resources::gaps::{self, Verdict};
 
 use super::attributes::Attributes;
-use crate::{status::Status, storage::meta};
+use crate::{
+    status::{Status, forbidden_field},
+    storage::meta,
+};
 
 /// Refuses a new restriction that skiff cannot enforce, or returns the warnings about the other gaps.
 pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<Vec<String>, Status> {
@@ -19,12 +19,7 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<Vec<S
             continue;
         }
         match finding.verdict {
-            Verdict::Refused => errors.push(FieldError {
-                reason: "FieldValueForbidden",
-                field: finding.field,
-                message: format!("Forbidden: {}", finding.message),
-                rule: None,
-            }),
+            Verdict::Refused => errors.push(forbidden_field(&finding.field, finding.message)),
             Verdict::Warned if finding.field.is_empty() => warnings.push(finding.message),
             Verdict::Warned => warnings.push(format!("{}: {}", finding.field, finding.message)),
         }

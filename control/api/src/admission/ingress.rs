@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use serde_json::Value;
+use skiff_formats::json::entries;
 use skiff_protocol::ingress::{
     annotations::{self, Effect},
     nginx, traefik,
@@ -40,11 +41,9 @@ pub(super) fn assign_class(storage: &Storage, resource: &Resource, object: &mut 
 
 /// Whether the nodes serve an Ingress that names this class.
 pub(super) fn is_served(storage: &Storage, class: Option<&str>) -> Result<bool, Status> {
-    let Some(row) = storage.any_version(GROUP, "ingressclasses") else {
-        return Ok(false);
-    };
+    let row = storage.built_in(GROUP, "ingressclasses")?;
     // An unreadable class is left out, as it is from the lists that the nodes read.
-    let (_, classes) = storage.all(row, "")?;
+    let classes = storage.all(row, "")?;
     let classes: Vec<_> = classes.iter().map(|class| Class::of(class)).collect();
     Ok(is_built_in(class, &classes))
 }
@@ -70,8 +69,9 @@ pub(super) fn warnings(
         return Ok(route_warnings(resource, object));
     }
     // An IngressClass is the only sign of an ingress controller.
-    if let Some(classes) = storage.any_version(GROUP, "ingressclasses")
-        && storage.all(classes, "")?.1.is_empty()
+    if storage
+        .all(storage.built_in(GROUP, "ingressclasses")?, "")?
+        .is_empty()
     {
         let warning = "no IngressClass exists: an Ingress has no effect until a controller is installed, or the servers run without `--disable ingress`";
         return Ok(vec![warning.to_owned()]);
@@ -96,9 +96,10 @@ pub(super) fn warnings(
 fn missing_class_warning(storage: &Storage, ingress: &Value) -> Option<String> {
     let name =
         class_name(ingress).filter(|name| storage.peek(GROUP, "ingressclasses", "", name).is_none())?;
-    let other_way = match class_alias::is_ingress(name) {
-        true => ", or start the server with --class-aliases",
-        false => "",
+    let other_way = if class_alias::is_ingress(name) {
+        ", or start the server with --class-aliases"
+    } else {
+        ""
     };
     Some(format!(
         "IngressClass {name:?} does not exist, so the built-in Ingress does not serve this one: install its controller, \
@@ -109,12 +110,8 @@ fn missing_class_warning(storage: &Storage, ingress: &Value) -> Option<String> {
 /// Warns about the unimplemented annotations of other controllers, starting with the annotations that close
 /// routes.
 fn annotation_warnings(ingress: &Value) -> Vec<String> {
-    let all = ingress["metadata"]["annotations"]
-        .as_object()
-        .into_iter()
-        .flatten();
-    let all: Vec<_> = all
-        .map(|(key, value)| (key.as_str(), value.as_str().unwrap_or_default()))
+    let all: Vec<_> = entries(ingress, "metadata.annotations")
+        .map(|(key, value)| (key, value.as_str().unwrap_or_default()))
         .collect();
     let mut found = annotations::review(all.into_iter());
     found.retain(|(key, _)| !nginx::is_implemented(key) && *key != traefik::ANNOTATION);

@@ -256,8 +256,9 @@ fn is_writer(attributes: &Attributes<'_>, writer: Writer) -> bool {
 
 /// Refuses a new command for an existing pod from a user who may not run commands in it.
 pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
-    let Some(old) = attributes.old.filter(|_| attributes.resource.is("", "pods")) else {
-        return Ok(());
+    let old = match attributes.old {
+        Some(old) if attributes.resource.is("", "pods") => old,
+        _ => return Ok(()),
     };
     let exec = skiff_auth::Attributes {
         verb: "create",

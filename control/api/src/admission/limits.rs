@@ -13,10 +13,7 @@ use crate::{
 
 /// The LimitRanges of a namespace.
 fn ranges(storage: &Storage, namespace: &str) -> Result<Vec<Arc<Value>>, Status> {
-    match storage.resource("", "v1", "limitranges") {
-        Some(row) => storage.all_or_error(row, namespace),
-        None => Ok(Vec::new()),
-    }
+    storage.all_or_error(storage.built_in("", "limitranges")?, namespace)
 }
 
 /// Gives a new pod's containers the defaults of its namespace.

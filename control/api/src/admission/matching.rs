@@ -27,11 +27,12 @@ impl Matcher {
     /// Reads `matchPolicy`, both selectors, and the rules under the given key.
     pub(super) fn new(config: &Value, rules: &str) -> Self {
         // Validation has refused a malformed selector.
-        let selector = |field| match config.get(field) {
-            Some(selector) => {
-                LabelSelector::from_object(Some(selector)).unwrap_or_else(|_| LabelSelector::everything())
-            }
-            None => LabelSelector::everything(),
+        let selector = |field| match config
+            .get(field)
+            .map(|given| LabelSelector::from_object(Some(given)))
+        {
+            Some(Ok(selector)) => selector,
+            None | Some(Err(_)) => LabelSelector::everything(),
         };
         Self {
             rules: Some(list(config, rules).to_vec()),
@@ -44,7 +45,7 @@ impl Matcher {
 
     /// Reads a policy's `matchConstraints` or a binding's `matchResources`. Without rules, it matches every
     /// resource.
-    pub(super) fn of_policy(config: &Value) -> Self {
+    pub(super) fn for_policy(config: &Value) -> Self {
         let mut matcher = Self::new(config, "resourceRules");
         matcher.rules.take_if(|rules| rules.is_empty());
         matcher
@@ -63,9 +64,9 @@ impl Matcher {
             Some(rules) => self.resource(rules, attributes, name),
             None => Some(Cow::Borrowed(attributes.resource)),
         };
-        let Some(resource) = resource.filter(|_| self.resource(&self.excluded, attributes, name).is_none())
-        else {
-            return Ok(None);
+        let resource = match resource {
+            Some(resource) if self.resource(&self.excluded, attributes, name).is_none() => resource,
+            _ => return Ok(None),
         };
         let mut objects = [Some(object), attributes.old].into_iter().flatten();
         let is_selected = objects.any(|object| self.objects.matches(object))
@@ -116,9 +117,12 @@ impl Matcher {
                 attributes.operation,
                 Operation::Create | Operation::Update(skiff_resources::Part::Main)
             );
-            return Ok(self
-                .namespaces
-                .matches(attributes.old.filter(|_| !is_relabelled).unwrap_or(object)));
+            let labelled = if is_relabelled {
+                object
+            } else {
+                attributes.old.unwrap_or(object)
+            };
+            return Ok(self.namespaces.matches(labelled));
         }
         if !attributes.resource.namespaced {
             return Ok(true);

@@ -5,7 +5,7 @@ use skiff_protocol::ingress::traefik::{
 };
 use skiff_store::Entry;
 
-use crate::{status::Status, storage::Storage};
+use crate::{keyspace, status::Status, storage::Storage};
 
 /// The stored Middlewares. Only those that are looked up get parsed.
 struct StoredMiddlewares<'a> {
@@ -29,11 +29,8 @@ impl<'a> StoredMiddlewares<'a> {
             }
         }
         let prefix = skiff_store::key::object("", "namespaces", "", "");
-        let named = |entry: &Entry| {
-            let name = String::from_utf8_lossy(&entry.key[prefix.len()..]).into_owned();
-            (traefik::namespace_id(&name), name)
-        };
-        let namespaces = storage.scan(prefix.clone())?.entries.iter().map(named).collect();
+        let names = keyspace::names(storage.store(), prefix)?.into_iter();
+        let namespaces = names.map(|name| (traefik::namespace_id(&name), name)).collect();
         Ok(Self {
             storage,
             entries,

@@ -1,5 +1,5 @@
 //! The admission chain: [`Chain::mutate`] completes an object, the strategy validates it, and
-//! [`Chain::validate`] judges the final result. In each phase the plugins of `builtin.rs` run first, then the
+//! [`Chain::validate`] checks the final result. In each phase the plugins of `builtin.rs` run first, then the
 //! admission policies, and then the webhooks.
 
 pub(crate) mod account_token;

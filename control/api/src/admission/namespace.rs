@@ -6,7 +6,7 @@ use skiff_store::Compare;
 
 use crate::{
     profile::Plugin,
-    status::{Cause, Status},
+    status::Status,
     storage::{Storage, key, meta},
 };
 
@@ -23,9 +23,7 @@ pub(crate) fn guard(
     if !resource.namespaced || !storage.runs(Plugin::NamespaceLifecycle) {
         return Ok(None);
     }
-    let Some(row) = storage.resource("", "v1", "namespaces") else {
-        return Ok(None);
-    };
+    let row = storage.built_in("", "namespaces")?;
     let key = key(row, "", namespace);
     let entry = storage
         .store()
@@ -35,13 +33,9 @@ pub(crate) fn guard(
     if meta::deleting(&object) || object["status"]["phase"] == "Terminating" {
         let why =
             format!("unable to create new content in namespace {namespace} because it is being terminated");
-        let mut status = Status::forbidden(resource, name, &why);
-        status.details.get_or_insert_default().causes = vec![Cause {
-            reason: Status::NAMESPACE_TERMINATING.into(),
-            message: format!("namespace {namespace} is being terminated"),
-            field: "metadata.namespace".into(),
-        }];
-        return Err(status);
+        let cause = format!("namespace {namespace} is being terminated");
+        let status = Status::forbidden(resource, name, &why);
+        return Err(status.with_cause(Status::NAMESPACE_TERMINATING, &cause, "metadata.namespace"));
     }
     Ok(Some(Compare::At(key, entry.mod_revision)))
 }

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 use skiff_auth::node::BALANCER_LEASES;
+use skiff_objects::PodFacts as _;
 use skiff_protocol::names::node::SERVER;
 use skiff_resources::{
     Part, Resource,
@@ -70,12 +71,10 @@ pub(super) fn check_create(ctx: &RequestContext, resource: &Resource, object: &V
 /// Lets a node request certificates only for its own pods, with their true identity, and from the signers
 /// that they name or that RBAC grants the node.
 pub(super) fn check_pod_certificate(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
-    let node = attributes
-        .ctx
-        .user
-        .node()
-        .filter(|_| attributes.storage.runs(Plugin::NodeRestriction));
-    let Some(node) = node.filter(|_| is_pod_certificate(attributes.resource)) else {
+    if !is_pod_certificate(attributes.resource) || !attributes.storage.runs(Plugin::NodeRestriction) {
+        return Ok(());
+    }
+    let Some(node) = attributes.ctx.user.node() else {
         return Ok(());
     };
     let refuse = |why: &str| Err(attributes.forbidden(object, why));
@@ -90,7 +89,7 @@ pub(super) fn check_pod_certificate(attributes: &Attributes<'_>, object: &Value)
         found.unwrap_or_default()
     };
     let pod = find("pods", namespace, "podName");
-    if text(&pod, "spec.nodeName") != node {
+    if pod.node_name() != node {
         return refuse(&format!("the pod is not running on node \"{node}\""));
     }
     if !pod["metadata"]["annotations"]["kubernetes.io/config.mirror"].is_null() {
@@ -248,7 +247,7 @@ pub(super) fn check_update(
             .or_else(|refusal| refuse(refusal.to_string()));
     }
     if resource.is("", "pods") {
-        let bound = meta::text(old, "spec.nodeName");
+        let bound = old.node_name();
         if part != Part::Status {
             return refuse(format!("node \"{node}\" can only update the status of pods"));
         }
@@ -271,7 +270,7 @@ pub(crate) fn check_delete(ctx: &RequestContext, resource: &Resource, old: &Valu
     let Some(node) = ctx.user.node() else {
         return Ok(());
     };
-    let why = if resource.is("", "pods") && meta::text(old, "spec.nodeName") != node {
+    let why = if resource.is("", "pods") && old.node_name() != node {
         format!("node \"{node}\" can only delete pods with spec.nodeName set to itself")
     } else if is_pod_certificate(resource) {
         "unexpected operation DELETE".to_owned()

@@ -1,10 +1,11 @@
 //! Refuses a pod update that its node would ignore (Kubernetes' `NodeDeclaredFeatureValidator`).
 
 use serde_json::Value;
+use skiff_objects::PodFacts as _;
 use skiff_protocol::names::node_feature::POD_LEVEL_RESIZE;
 use skiff_resources::{
     Resource,
-    value::{get, list, same, text},
+    value::{get, list, same},
 };
 
 use crate::{
@@ -17,7 +18,7 @@ pub(super) fn check(storage: &Storage, resource: &Resource, new: &Value, old: &V
     if !resource.is("", "pods") {
         return Ok(());
     }
-    let name = text(old, "spec.nodeName");
+    let name = old.node_name();
     if name.is_empty() || same(get(new, "spec.resources"), get(old, "spec.resources")) {
         return Ok(());
     }

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use skiff_formats::json::list;
 use skiff_objects::PodFacts as _;
 
 use super::attributes::Attributes;
@@ -29,7 +28,7 @@ pub(super) fn check_size(attributes: &Attributes<'_>, object: &Value) -> Result<
 /// Refuses a new pod with a host port in the range of node ports. Any Service may get that number on all
 /// nodes, and one of the two would then get the other's clients. A `hostNetwork` pod binds its ports itself.
 pub(super) fn check_host_ports(attributes: &Attributes<'_>, pod: &Value) -> Result<(), Status> {
-    if !attributes.resource.is("", "pods") || attributes.old.is_some() || pod["spec"]["hostNetwork"] == true {
+    if !attributes.resource.is("", "pods") || attributes.old.is_some() || pod.uses_host_network() {
         return Ok(());
     }
     let mut numbers = pod
@@ -48,15 +47,7 @@ pub(super) fn check_host_ports(attributes: &Attributes<'_>, pod: &Value) -> Resu
 
 /// Adds the tolerations that evict a pod from a lost node after five minutes, unless it has its own.
 pub(super) fn add_default_tolerations(pod: &mut Value) {
-    let tolerations = meta::child(pod, "spec")
-        .entry("tolerations")
-        .or_insert_with(|| json!([]));
-    if !tolerations.is_array() {
-        *tolerations = json!([]);
-    }
-    let Some(tolerations) = tolerations.as_array_mut() else {
-        return;
-    };
+    let tolerations = meta::child_list(meta::child(pod, "spec"), "tolerations");
     for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
         let covered = tolerations.iter().any(|t| {
             let effect = t["effect"].as_str().unwrap_or_default();
@@ -72,11 +63,9 @@ pub(super) fn add_default_tolerations(pod: &mut Value) {
 
 /// Returns the PriorityClasses with `globalDefault`. The first one has the lowest value, and is the default.
 fn default_classes(storage: &Storage) -> Result<Vec<Arc<Value>>, Status> {
-    let Some(row) = storage.resource("scheduling.k8s.io", "v1", "priorityclasses") else {
-        return Ok(Vec::new());
-    };
+    let row = storage.built_in("scheduling.k8s.io", "priorityclasses")?;
     // An unreadable class is not the default, because it must not stop the creation of all pods.
-    let mut classes = storage.all(row, "")?.1;
+    let mut classes = storage.all(row, "")?;
     classes.retain(|class| class["globalDefault"] == true);
     classes.sort_by_key(|class| class["value"].as_i64().unwrap_or(0));
     Ok(classes)

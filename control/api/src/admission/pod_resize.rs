@@ -1,28 +1,27 @@
 //! `PodResizeValidator`: refuses a resize that the pod's node could never grant.
 
 use serde_json::Value;
-use skiff_objects::pod_resources::Amount as _;
+use skiff_objects::{PodFacts as _, pod_resources::Amount as _};
 use skiff_resources::{
     Part,
     kinds::pod::resources::{Amounts, amounts, pod_requests, with_pod_level},
     quantity::Quantity,
-    value::{get, text},
+    value::get,
 };
 
 use super::attributes::{Attributes, Operation};
-use crate::status::{Cause, Status};
+use crate::status::Status;
 
 /// Refuses new requests of a bound pod that exceed the allocatable CPU or memory of its node.
 pub(super) fn check(attributes: &Attributes<'_>, new: &Value) -> Result<(), Status> {
-    let is_resize = attributes.operation == Operation::Update(Part::Other("resize"));
-    let Some(old) = attributes.old.filter(|_| is_resize) else {
+    let (Operation::Update(Part::Other("resize")), Some(old)) = (attributes.operation, attributes.old) else {
         return Ok(());
     };
     let wanted = requests(&new["spec"]);
     if wanted == requests(&old["spec"]) {
         return Ok(());
     }
-    let name = text(old, "spec.nodeName");
+    let name = old.node_name();
     let Some(node) = attributes.storage.try_peek("", "nodes", "", name)? else {
         return Ok(());
     };
@@ -34,13 +33,8 @@ pub(super) fn check(attributes: &Attributes<'_>, new: &Value) -> Result<(), Stat
         "node didn't have enough allocatable resources: {}",
         excesses.join("; ")
     );
-    let mut refusal = attributes.forbidden(new, &why);
     // Autoscalers replace the pod when they see this cause.
-    refusal.details.get_or_insert_default().causes.push(Cause {
-        reason: "NodeCapacity".to_owned(),
-        ..Cause::default()
-    });
-    Err(refusal)
+    Err(attributes.forbidden(new, &why).with_cause("NodeCapacity", "", ""))
 }
 
 fn requests(spec: &Value) -> Amounts {

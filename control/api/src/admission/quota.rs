@@ -26,6 +26,7 @@ use tokio::{sync::Mutex, time::Instant};
 
 use super::{Attributes, Chain};
 use crate::{
+    keyspace,
     profile::Plugin,
     request::RequestContext,
     status::Status,
@@ -43,7 +44,7 @@ const CONTENTION_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Locks(parking_lot::Mutex<HashMap<String, Weak<Mutex<()>>>>);
 
 impl Locks {
-    fn of(&self, namespace: &str) -> Arc<Mutex<()>> {
+    fn for_namespace(&self, namespace: &str) -> Arc<Mutex<()>> {
         let mut locks = self.0.lock();
         locks.get(namespace).and_then(Weak::upgrade).unwrap_or_else(|| {
             locks.retain(|_, lock| lock.strong_count() > 0);
@@ -97,7 +98,7 @@ impl Write<'_> {
     async fn commit_charged(&self, txn: &Txn) -> Result<Result<Committed, Error>, Status> {
         let deadline = Instant::now() + CONTENTION_TIMEOUT;
         let timed_out = || Status::unavailable("resource quota evaluation timed out").retry_after(1);
-        let lock = self.locks.of(self.namespace());
+        let lock = self.locks.for_namespace(self.namespace());
         let held = tokio::time::timeout_at(deadline, lock.lock()).await;
         let _held = held.map_err(|_| timed_out())?;
         while Instant::now() < deadline {
@@ -153,7 +154,7 @@ impl Write<'_> {
         if !changes_quota && (self.old.is_none() || self.evaluator().is_none()) {
             return Ok(());
         }
-        let namespaces = self.core("namespaces")?;
+        let namespaces = self.storage.built_in("", "namespaces")?;
         let namespace = key(namespaces, "", self.namespace());
         let Some(entry) = self.storage.store().get(&namespace) else {
             return Ok(());
@@ -175,8 +176,7 @@ impl Write<'_> {
         object: &Value,
     ) -> Result<(), Status> {
         let value = self.storage.codec().encode(resource, &entry.key, object)?;
-        txn.compare
-            .push(Compare::At(entry.key.clone(), entry.mod_revision));
+        txn.compare.push(keyspace::unchanged(entry));
         txn.ops.push(Op::Put(entry.key.clone(), value));
         Ok(())
     }
@@ -186,7 +186,7 @@ impl Write<'_> {
     async fn admit(&self, charges: Vec<Charge>) -> Result<Txn, Status> {
         let user = User::authenticated("system:apiserver", &["system:masters"]);
         let ctx = RequestContext::internal(user, "");
-        let quotas = self.core(QUOTAS)?;
+        let quotas = self.storage.built_in("", QUOTAS)?;
         let mut txn = Txn::default();
         for Charge { entry, old, new } in charges {
             let attributes = Attributes::update(self.storage, &ctx, quotas, Part::Status, &old);
@@ -203,7 +203,7 @@ impl Write<'_> {
             return Ok(charges);
         };
         let forbidden = |why: String| Status::forbidden(self.resource, meta::name(self.new), &why);
-        let quotas = self.core(QUOTAS)?;
+        let quotas = self.storage.built_in("", QUOTAS)?;
         for entry in self.entries(quotas)? {
             // An unreadable quota refuses the write; skipping it would lift its limits.
             let stored = self.storage.parse(&entry)?;
@@ -256,12 +256,6 @@ impl Write<'_> {
             // An unreadable volume is charged, so that it lifts no limit.
             Err(_) => Some(true),
         }
-    }
-
-    fn core(&self, plural: &str) -> Result<&Resource, Status> {
-        self.storage
-            .resource("", "v1", plural)
-            .ok_or_else(Status::no_such_path)
     }
 
     /// The stored objects of a resource in the write's namespace.

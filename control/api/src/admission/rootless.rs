@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use skiff_formats::json::{flag, get, has, list, text};
+use skiff_objects::containers;
 use skiff_protocol::{names::node_feature::ROOTLESS, privileges::root_only_use};
+use skiff_resources::Resource;
 
 use super::attributes::Attributes;
 use crate::storage::Storage;
@@ -49,7 +51,9 @@ pub(super) fn warnings(attributes: &Attributes<'_>, object: &Value) -> Vec<Strin
         return Vec::new();
     }
     let mut found = root_warnings(attributes, object);
-    let path = pod_spec_path(&resource.plural);
+    let Some(path) = resource.pod_spec() else {
+        return found;
+    };
     let old = attributes.old.and_then(|old| get(old, path));
     if let Some(spec) = get(object, path)
         && asks_for_own_users(spec)
@@ -81,30 +85,18 @@ pub(super) fn may_run_rootless(storage: &Storage, spec: &Value) -> bool {
 
 /// Returns all Nodes, or `None` if one of them cannot be read.
 fn all_nodes(storage: &Storage) -> Option<Vec<Arc<Value>>> {
-    storage
-        .all_or_error(storage.resource("", "v1", "nodes")?, "")
-        .ok()
+    storage.all_or_error(storage.built_in("", "nodes").ok()?, "").ok()
 }
 
 fn is_rootless(node: &Value) -> bool {
     node["metadata"]["annotations"][ROOTLESS] == "true"
 }
 
-/// Returns the path at which the objects of a resource have the spec of a pod, if they have one.
-fn pod_spec_path(plural: &str) -> &'static str {
-    match plural {
-        "pods" => "spec",
-        "podtemplates" => "template.spec",
-        "cronjobs" => "spec.jobTemplate.spec.template.spec",
-        _ => "spec.template.spec",
-    }
-}
-
 fn root_warnings(attributes: &Attributes<'_>, object: &Value) -> Vec<String> {
     let resource = attributes.resource;
-    let mut needs = RootRequirements::of(&resource.plural, object).0;
+    let mut needs = RootRequirements::new(resource, object).0;
     if let Some(old) = attributes.old {
-        let known = RootRequirements::of(&resource.plural, old).0;
+        let known = RootRequirements::new(resource, old).0;
         needs.retain(|need| !known.contains(need));
     }
     if needs.is_empty() || !are_all_rootless(attributes.storage) {
@@ -124,13 +116,14 @@ fn are_all_rootless(storage: &Storage) -> bool {
 struct RootRequirements(Vec<(String, &'static str)>);
 
 impl RootRequirements {
-    fn of(plural: &str, object: &Value) -> Self {
+    fn new(resource: &Resource, object: &Value) -> Self {
         let mut needs = Self::default();
-        match plural {
-            "csidrivers" => needs.driver("", object, "metadata.name"),
-            "storageclasses" => needs.driver("", object, "provisioner"),
-            "persistentvolumes" | "persistentvolumeclaims" => needs.volume("spec.", &object["spec"]),
-            _ => needs.pod(object, pod_spec_path(plural)),
+        match (&*resource.plural, resource.pod_spec()) {
+            ("csidrivers", _) => needs.driver("", object, "metadata.name"),
+            ("storageclasses", _) => needs.driver("", object, "provisioner"),
+            ("persistentvolumes" | "persistentvolumeclaims", _) => needs.volume("spec.", &object["spec"]),
+            (_, Some(path)) => needs.pod(object, path),
+            _ => {}
         }
         needs
     }
@@ -171,7 +164,7 @@ impl RootRequirements {
         for (i, volume) in list(spec, "volumes").iter().enumerate() {
             self.volume(&format!("{path}.volumes[{i}]."), volume);
         }
-        for field in ["initContainers", "containers", "ephemeralContainers"] {
+        for field in containers::LISTS {
             for (i, container) in list(spec, field).iter().enumerate() {
                 self.container(
                     &format!("{path}.{field}[{i}]."),

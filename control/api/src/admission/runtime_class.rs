@@ -108,9 +108,10 @@ fn covers(wide: &Value, narrow: &Value) -> bool {
     let is_same = |field| text(wide, field) == text(narrow, field);
     let is_any = |toleration| text(toleration, "operator") == "Exists";
     let seconds = |toleration| int(toleration, "tolerationSeconds").unwrap_or(i64::MAX);
-    let covers_value = match is_any(wide) {
-        true => is_same("key") || text(wide, "key").is_empty(),
-        false => is_same("key") && is_same("value") && !is_any(narrow),
+    let covers_value = if is_any(wide) {
+        is_same("key") || text(wide, "key").is_empty()
+    } else {
+        is_same("key") && is_same("value") && !is_any(narrow)
     };
     covers_value && (is_same("effect") || text(wide, "effect").is_empty()) && seconds(wide) >= seconds(narrow)
 }

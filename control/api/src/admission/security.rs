@@ -1,6 +1,7 @@
 //! Enforces the Pod Security labels of a namespace (Kubernetes, "Pod Security Admission").
 
 use serde_json::Value;
+use skiff_objects::containers;
 use skiff_resources::{
     Resource,
     security::{Policy, Standard},
@@ -60,10 +61,9 @@ pub(super) fn check(attributes: &Attributes<'_>, new: &Value) -> Result<Vec<Stri
         }
     }
     let broken = violations(storage, &policy.warn, pod);
-    Ok(broken
-        .map(|broken| format!("would violate {broken}"))
-        .into_iter()
-        .collect())
+    Ok(Vec::from_iter(
+        broken.map(|broken| format!("would violate {broken}")),
+    ))
 }
 
 /// Describes the violations of a pod or a template. The standards let a pod with `hostUsers: false` run as
@@ -84,7 +84,7 @@ fn violations(storage: &Storage, standard: &Standard, pod: &Value) -> Option<Str
 
 /// Returns the containers of a pod with their images.
 fn images(pod: &Value) -> Vec<(&Value, &Value)> {
-    ["initContainers", "containers", "ephemeralContainers"]
+    containers::LISTS
         .iter()
         .filter_map(|list| pod["spec"][list].as_array())
         .flatten()
@@ -105,12 +105,11 @@ fn check_namespace(
     if !errors.is_empty() && errors != known {
         return Err(Status::invalid(resource, meta::name(new), &errors));
     }
-    let is_stricter = policy.enforce.may_be_stricter_than(&before.enforce);
-    let Some(pods) = storage.resource("", "v1", "pods").filter(|_| is_stricter) else {
+    if !policy.enforce.may_be_stricter_than(&before.enforce) {
         return Ok(Vec::new());
-    };
+    }
     // An unreadable pod costs only its warning.
-    let pods = storage.all(pods, meta::name(new))?.1;
+    let pods = storage.all(storage.built_in("", "pods")?, meta::name(new))?;
     Ok(policy
         .enforce
         .violations_of_all(meta::name(new), pods.iter().map(|pod| &**pod)))

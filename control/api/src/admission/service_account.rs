@@ -5,6 +5,7 @@
 use std::{collections::HashSet, sync::Arc};
 
 use serde_json::{Value, json};
+use skiff_formats::json::list_mut;
 use skiff_resources::{
     Part, Resource,
     kinds::service_account::limits_secrets,
@@ -23,31 +24,22 @@ const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const TOKEN_SECONDS: i64 = 3607;
 
 pub(super) fn admit(storage: &Storage, resource: &Resource, pod: &mut Value) -> Result<(), Status> {
-    let spec = meta::child(pod, "spec");
-    let name = match spec.get("serviceAccountName").and_then(Value::as_str) {
-        Some(name) if !name.is_empty() => name.to_owned(),
-        _ => match spec.get("serviceAccount").and_then(Value::as_str) {
-            Some(name) if !name.is_empty() => name.to_owned(),
-            _ => "default".to_owned(),
-        },
+    let name = match [
+        text(pod, "spec.serviceAccountName"),
+        text(pod, "spec.serviceAccount"),
+    ] {
+        ["", ""] => "default".to_owned(),
+        ["", name] | [name, _] => name.to_owned(),
     };
+    let spec = meta::child(pod, "spec");
     spec.insert("serviceAccountName".into(), json!(name));
     spec.insert("serviceAccount".into(), json!(name));
     let account = account_of(storage, resource, pod)?;
-    let spec = meta::child(pod, "spec");
-    if spec
-        .get("imagePullSecrets")
-        .and_then(Value::as_array)
-        .is_none_or(Vec::is_empty)
-        && account["imagePullSecrets"]
-            .as_array()
-            .is_some_and(|s| !s.is_empty())
-    {
-        spec.insert("imagePullSecrets".into(), account["imagePullSecrets"].clone());
+    if list(pod, "spec.imagePullSecrets").is_empty() && !list(&account, "imagePullSecrets").is_empty() {
+        pod["spec"]["imagePullSecrets"] = account["imagePullSecrets"].clone();
     }
-    let wanted = spec
-        .get("automountServiceAccountToken")
-        .and_then(Value::as_bool)
+    let wanted = pod["spec"]["automountServiceAccountToken"]
+        .as_bool()
         .or_else(|| account["automountServiceAccountToken"].as_bool())
         .unwrap_or(true);
     if wanted {
@@ -167,41 +159,19 @@ fn variable_references<'a>(pod: &'a Value, path: &str, noun: &str) -> Vec<Refere
 }
 
 fn mount_token(pod: &mut Value) {
-    let Some(spec) = pod["spec"].as_object_mut() else {
-        return;
-    };
-    let existing = spec
-        .get("volumes")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
-        .find_map(|v| {
-            v["name"]
-                .as_str()
-                .filter(|n| n.starts_with("kube-api-access-"))
-                .map(str::to_owned)
-        });
+    let mut names = list(pod, "spec.volumes")
+        .iter()
+        .map(|volume| text(volume, "name"));
+    let existing = names
+        .find(|name| name.starts_with("kube-api-access-"))
+        .map(str::to_owned);
     let volume = existing
         .clone()
         .unwrap_or_else(|| skiff_resources::names::generate("kube-api-access-"));
     let mut mounted = false;
-    for list in ["initContainers", "containers"] {
-        for container in spec
-            .get_mut(list)
-            .and_then(Value::as_array_mut)
-            .into_iter()
-            .flatten()
-        {
-            let mounts = container
-                .as_object_mut()
-                .map(|c| c.entry("volumeMounts").or_insert_with(|| json!([])));
-            let Some(mounts) = mounts else { continue };
-            if !mounts.is_array() {
-                *mounts = json!([]);
-            }
-            let Some(mounts) = mounts.as_array_mut() else {
-                continue;
-            };
+    for path in ["spec.initContainers", "spec.containers"] {
+        for container in list_mut(pod, path).iter_mut().filter_map(Value::as_object_mut) {
+            let mounts = meta::child_list(container, "volumeMounts");
             if !mounts.iter().any(|m| m["mountPath"] == MOUNT_PATH) {
                 mounts.push(json!({"name": volume, "readOnly": true, "mountPath": MOUNT_PATH}));
                 mounted = true;
@@ -217,13 +187,7 @@ fn mount_token(pod: &mut Value) {
         {"downwardAPI": {"items": [{"path": "namespace",
             "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}},
     ]}});
-    let volumes = spec.entry("volumes").or_insert_with(|| json!([]));
-    if !volumes.is_array() {
-        *volumes = json!([]);
-    }
-    if let Some(volumes) = volumes.as_array_mut() {
-        volumes.push(source);
-    }
+    meta::child_list(meta::child(pod, "spec"), "volumes").push(source);
 }
 
 #[cfg(test)]

@@ -39,16 +39,12 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), S
 pub(super) fn is_allowed(attributes: &Attributes<'_>, verb: &str, signer: &str) -> bool {
     let whole_domain = format!("{}/*", signer.split('/').next().unwrap_or_default());
     [signer, &whole_domain].into_iter().any(|name| {
-        let what = skiff_auth::Attributes {
+        attributes.may(&skiff_auth::Attributes {
             verb,
             group: GROUP,
             resource: "signers",
             name,
             ..Default::default()
-        };
-        attributes
-            .storage
-            .authorize(&attributes.ctx.user, &what)
-            .is_allowed()
+        })
     })
 }

@@ -3,6 +3,7 @@
 
 use serde_json::Value;
 use skiff_formats::json::{list, text};
+use skiff_objects::containers;
 use skiff_protocol::names::{
     custom_dns,
     system_pod::{COREFILE_MAP, Part},
@@ -13,9 +14,7 @@ use crate::{status::Status, storage::meta};
 
 /// Returns the part for which a pod with this spec stands.
 pub(crate) fn part_of(namespace: &str, spec: &Value) -> Option<Part> {
-    let containers = list(spec, "containers")
-        .iter()
-        .chain(list(spec, "initContainers"));
+    let containers = containers::init_and_main(spec);
     Part::of(namespace, containers.map(|container| text(container, "image")))
 }
 

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use skiff_formats::json::{make_object, text};
+use skiff_objects::PodFacts as _;
 use skiff_protocol::names::topology::ZONE;
 
 use super::attributes::Attributes;
@@ -15,7 +16,7 @@ pub(super) fn copy_labels(attributes: &Attributes<'_>, object: &mut Value) {
         return;
     }
     let name = match attributes.subresource() {
-        "" => text(object, "spec.nodeName"),
+        "" => object.node_name(),
         "binding" if object["target"]["kind"] == "Node" => text(object, "target.name"),
         _ => return,
     };

@@ -58,7 +58,11 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<Vec<S
             if let Some(problem) = problem {
                 errors.invalid(&Path::root(field).key(key), value, &problem);
             }
-            why_ignored(storage, object, is_claim, key).filter(|_| is_on(value))
+            if is_on(value) {
+                why_ignored(storage, object, is_claim, key)
+            } else {
+                None
+            }
         } else {
             misspelt(key).map(|meant| format!("did you mean {meant}?"))
         };

@@ -46,10 +46,7 @@ pub(super) fn mutate_create(
 
 /// Returns all StorageClasses. Fails if one is unreadable, because that one may stand in for an alias.
 pub(super) fn classes(storage: &Storage) -> Result<Vec<Arc<Value>>, Status> {
-    match storage.any_version("storage.k8s.io", "storageclasses") {
-        Some(resource) => storage.all_or_error(resource, ""),
-        None => Ok(Vec::new()),
-    }
+    storage.all_or_error(storage.built_in("storage.k8s.io", "storageclasses")?, "")
 }
 
 /// Returns the StorageClass of this name, or the one that stands in for it.

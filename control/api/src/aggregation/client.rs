@@ -5,7 +5,6 @@ use std::{cmp::Reverse, collections::HashSet, sync::Arc, time::Duration};
 use futures::{Stream, stream};
 use http::{Method, Request, Response, header};
 use hyper::body::Incoming;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use skiff_auth::User;
 use skiff_resources::{
@@ -17,6 +16,7 @@ use tokio::time::Instant;
 use super::{Aggregator, ApiService, headers};
 use crate::{
     dialer::{AnswerError, Dialer, Limit},
+    request::query::percent_encode,
     response::Body,
     status::Status,
     storage::Storage,
@@ -30,8 +30,6 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 const BREAKER_OPEN: Duration = Duration::from_secs(30);
 /// The limit on a response, which may be a whole list.
 const MAX_RESPONSE: Limit = Limit::mebibytes(32);
-/// The bytes that are percent-encoded in a path segment or query value.
-pub(super) const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
 /// A resource of an extension API server whose objects can be listed and deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +67,7 @@ pub(super) fn push_segment(path: &mut String, segment: &str) -> Result<(), Statu
     }
     if !segment.is_empty() {
         path.push('/');
-        path.extend(utf8_percent_encode(segment, ESCAPED));
+        path.extend(percent_encode(segment));
     }
     Ok(())
 }
@@ -215,7 +213,7 @@ pub(super) async fn read(response: Response<Incoming>) -> Result<Value, Status> 
     let message = text(&object, "message");
     Err(match (text(&object, "kind"), text(&object, "reason")) {
         ("Status", "NotFound") => Status::new(404, "NotFound", message),
-        ("Status", "Conflict") => Status::new(409, "Conflict", message),
+        ("Status", "Conflict") => Status::conflicting(message),
         _ => Status::unavailable(format!("unexpected response ({code}) {message}").trim_end()),
     })
 }

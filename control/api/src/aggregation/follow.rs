@@ -6,16 +6,14 @@ use bytes::{Bytes, BytesMut};
 use futures::{SinkExt as _, Stream, StreamExt as _, channel::mpsc, stream};
 use http::Method;
 use http_body_util::BodyExt as _;
-use percent_encoding::utf8_percent_encode;
 use serde_json::{Value, json};
 use skiff_auth::User;
 use skiff_resources::value::{list, text};
 use skiff_support::Backoff;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::client::{ESCAPED, ExtensionResource, Extensions, read};
-use crate::dialer::Limit;
-use crate::{status::Status, storage::Change};
+use super::client::{ExtensionResource, Extensions, read};
+use crate::{dialer::Limit, request::query::percent_encode, status::Status, storage::Change};
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest event of a watch.
@@ -95,7 +93,7 @@ impl Follower {
     async fn watch(&mut self, version: &mut String) -> Result<(), Status> {
         let query = format!(
             "?watch=true&allowWatchBookmarks=true&resourceVersion={}",
-            utf8_percent_encode(version, ESCAPED)
+            percent_encode(version)
         );
         let response = self.get(&query).await?;
         if !response.status().is_success() {

@@ -1,18 +1,17 @@
 //! The request headers that tell an extension API server who the user is.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use skiff_auth::User;
 
-use crate::{request::subprotocols, status::Status};
+use crate::{
+    request::{query::percent_encode, subprotocols},
+    status::Status,
+};
 
 pub(super) const USER: &str = "X-Remote-User";
 pub(super) const UID: &str = "X-Remote-Uid";
 pub(super) const GROUP: &str = "X-Remote-Group";
 pub(super) const EXTRA_PREFIX: &str = "X-Remote-Extra-";
-
-/// The bytes of an extra's key that are percent-encoded in a header name.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
 /// Replaces the client's credentials, and all it claims about its identity, with the authenticated `user`.
 ///
@@ -28,7 +27,7 @@ pub(crate) fn identify(headers: &mut HeaderMap, user: &User) -> Result<(), Statu
         append(headers, GROUP, group)?;
     }
     for (key, values) in &user.extra {
-        let name = format!("{EXTRA_PREFIX}{}", utf8_percent_encode(key, ESCAPED));
+        let name = format!("{EXTRA_PREFIX}{}", percent_encode(key));
         for value in values {
             append(headers, &name, value)?;
         }

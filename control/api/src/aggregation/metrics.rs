@@ -3,16 +3,18 @@
 use std::time::Duration;
 
 use http::Method;
-use percent_encoding::utf8_percent_encode;
 use serde_json::Value;
 use skiff_auth::User;
 
 use super::{
     Extensions,
-    client::{ESCAPED, push_segment, read, timed_out},
+    client::{push_segment, read, timed_out},
 };
 use crate::{
-    request::{RequestInfo, query::Query},
+    request::{
+        RequestInfo,
+        query::{Query, percent_encode},
+    },
     status::Status,
 };
 
@@ -41,7 +43,7 @@ impl Extensions {
             push_segment(&mut rest, segment)?;
         }
         let parameters = parameters.iter().filter(|(_, value)| !value.is_empty());
-        let encoded = parameters.map(|(key, value)| format!("{key}={}", utf8_percent_encode(value, ESCAPED)));
+        let encoded = parameters.map(|(key, value)| format!("{key}={}", percent_encode(value)));
         let query = encoded.collect::<Vec<_>>().join("&");
         let mut failure = None;
         for version in VERSIONS {

@@ -81,7 +81,7 @@ impl ApiService {
 
     /// The extension API server, with the front-proxy client certificate.
     pub(crate) fn remote(&self, storage: &Storage) -> Remote {
-        let mut remote = Remote::of(&self.0["spec"]);
+        let mut remote = Remote::from_config(&self.0["spec"]);
         if flag(&self.0, "spec.insecureSkipTLSVerify") {
             remote.trust = Trust::Anyone;
         }

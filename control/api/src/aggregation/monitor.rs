@@ -39,7 +39,7 @@ struct Monitor {
 
 /// Runs until the store closes or the future is dropped.
 pub(crate) async fn run(aggregator: Arc<Aggregator>, registry: Registry, dialer: Arc<Dialer>, probes: Tasks) {
-    let Some(resource) = registry.any_version(GROUP, PLURAL) else {
+    let Ok(resource) = registry.built_in(GROUP, PLURAL) else {
         return;
     };
     let mut follower = registry.follow(resource, |_| true);
@@ -191,11 +191,7 @@ impl Monitor {
         conditions.insert(0, condition);
         let mut new = (*live).clone();
         set(&mut new, "status.conditions", conditions);
-        let target = Target {
-            resource: self.resource,
-            namespace: "",
-            name: service.name(),
-        };
+        let target = Target::new(self.resource, "", service.name());
         self.registry
             .update(&context(), &target, Part::Status, new)
             .await

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use http::{Request, header};
 use serde_json::Value;
+use skiff_objects::ServiceFacts as _;
 use skiff_resources::value::text;
 
 use super::{ApiService, headers};
@@ -38,8 +39,6 @@ pub(super) enum FetchError {
     NotAnObject,
     #[error("context deadline exceeded")]
     Deadline,
-    #[error(transparent)]
-    Timeout(#[from] tokio::time::error::Elapsed),
 }
 
 /// Returns the `APIResourceList` of an APIService that is not local.
@@ -74,7 +73,8 @@ pub(super) async fn openapi_hash(
     service: &ApiService,
 ) -> Result<Option<String>, FetchError> {
     let remote = service.remote(storage);
-    let index = tokio::time::timeout(TIMEOUT, fetch(storage, dialer, &remote, "/openapi/v3")).await??;
+    let index = tokio::time::timeout(TIMEOUT, fetch(storage, dialer, &remote, "/openapi/v3")).await;
+    let index = index.unwrap_or(Err(FetchError::Deadline))?;
     Ok(index["paths"].get(service.openapi_path()).map(|entry| {
         let (_, hash) = text(entry, "serverRelativeURL")
             .split_once("?hash=")
@@ -95,7 +95,7 @@ fn check_endpoints(storage: &Storage, reference: &Value, port: u16) -> Result<()
         )
     })?;
     let service = service.ok_or_else(|| ("ServiceNotFound", format!("{subject} is not present")))?;
-    if service["spec"]["type"] == "ExternalName" {
+    if service.is_external_name() {
         return Ok(());
     }
     let port = port.to_string();

@@ -58,9 +58,7 @@ fn data(client_ca: &str, front_proxy_ca: &str) -> Value {
 }
 
 async fn write(registry: &Registry, data: Value) -> Result<(), Status> {
-    let resource = registry
-        .any_version("", "configmaps")
-        .ok_or_else(Status::no_such_path)?;
+    let resource = registry.built_in("", "configmaps")?;
     let Some(live) = registry.try_peek("", "configmaps", NAMESPACE, NAME)? else {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME, "namespace": NAMESPACE}, "data": data});
         return registry
@@ -73,11 +71,7 @@ async fn write(registry: &Registry, data: Value) -> Result<(), Status> {
     }
     let mut new = (*live).clone();
     new["data"] = data;
-    let target = Target {
-        resource,
-        namespace: NAMESPACE,
-        name: NAME,
-    };
+    let target = Target::new(resource, NAMESPACE, NAME);
     registry
         .update(&context(), &target, Part::Main, new)
         .await

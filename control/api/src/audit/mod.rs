@@ -24,7 +24,7 @@ use crate::{
     response::Body,
 };
 use log::Log;
-use policy::{Level, Policy, Verdict};
+use policy::{AuditDecision, Level, Policy};
 
 /// The audit policy and the log's destination.
 #[derive(Clone, Debug)]
@@ -162,7 +162,7 @@ impl Tap {
 
 /// The audit state of a request after authentication.
 struct UserAudit {
-    verdict: Verdict,
+    decision: AuditDecision,
     /// The tenant whose share of the queue the events use.
     tenant: String,
     user: Value,
@@ -202,11 +202,11 @@ impl Trail {
     /// Records the authenticated user. Returns the receiver of the body, if the policy logs the request.
     pub(crate) fn identified(&self, user: &User) -> Option<Tap> {
         let known = self.audit_of(user, value(user));
-        if known.verdict.wants("RequestReceived") {
+        if known.decision.wants("RequestReceived") {
             let event = self.event(&known, "RequestReceived");
             self.audit.log.write(&known.tenant, &event);
         }
-        let level = known.verdict.level;
+        let level = known.decision.level;
         *self.known.lock() = Some(known);
         (level >= Level::Metadata).then(|| Tap {
             keeps_body: level >= Level::Request,
@@ -224,7 +224,7 @@ impl Trail {
 
     fn audit_of(&self, user: &User, shown: Value) -> UserAudit {
         UserAudit {
-            verdict: self.audit.policy.judge(user, &self.info),
+            decision: self.audit.policy.decide(user, &self.info),
             tenant: crate::budget::tenant(user).to_owned(),
             user: shown,
             impersonated: None,
@@ -264,7 +264,7 @@ impl Trail {
         } else {
             "ResponseComplete"
         };
-        if !known.verdict.wants(stage) {
+        if !known.decision.wants(stage) {
             return stage;
         }
         let mut event = self.event(known, stage);
@@ -276,7 +276,7 @@ impl Trail {
         let may_be_status = code >= 400 || (is_short && matches!(self.info.verb, "create" | "delete"));
         // A body that does not decode is left out of the event, which is still written.
         let answer = match response.body() {
-            _ if !may_be_status && known.verdict.level < Level::RequestResponse => None,
+            _ if !may_be_status && known.decision.level < Level::RequestResponse => None,
             Body::Full(Some(bytes)) if response.headers().contains_key(header::CONTENT_ENCODING) => {
                 let mut plain = Vec::new();
                 std::io::copy(&mut flate2::read::GzDecoder::new(&bytes[..]), &mut plain)
@@ -297,10 +297,10 @@ impl Trail {
                 }
             }
         }
-        if known.verdict.level >= Level::RequestResponse
+        if known.decision.level >= Level::RequestResponse
             && let Some(answer) = answer
         {
-            event["responseObject"] = known.verdict.trimmed(answer);
+            event["responseObject"] = known.decision.trimmed(answer);
         }
         self.audit.log.write(&known.tenant, &event);
         stage
@@ -309,16 +309,16 @@ impl Trail {
     fn event(&self, known: &UserAudit, stage: &str) -> Value {
         let mut event = json!({
             "kind": "Event", "apiVersion": "audit.k8s.io/v1",
-            "level": known.verdict.level, "auditID": self.id, "stage": stage,
+            "level": known.decision.level, "auditID": self.id, "stage": stage,
             "requestURI": self.uri, "verb": self.info.verb, "user": known.user,
             "sourceIPs": [self.peer.ip().to_canonical().to_string()], "userAgent": self.agent,
             "requestReceivedTimestamp": self.received, "stageTimestamp": now(),
         });
-        if known.verdict.level >= Level::Request
+        if known.decision.level >= Level::Request
             && let Some(body) = &self.tapped.lock().body
             && let Some(object) = parse(body)
         {
-            event["requestObject"] = known.verdict.trimmed(object);
+            event["requestObject"] = known.decision.trimmed(object);
         }
         for (key, value) in self.annotations.joined() {
             event["annotations"][key] = value.into();
@@ -355,7 +355,7 @@ impl Drop for Trail {
     fn drop(&mut self) {
         let Some(end) = self.end.take() else { return };
         let known = self.known.lock().take().unwrap_or_else(|| self.unauthenticated());
-        if known.verdict.wants("ResponseComplete") {
+        if known.decision.wants("ResponseComplete") {
             let mut event = self.event(&known, "ResponseComplete");
             event["responseStatus"] = end;
             self.audit.log.write(&known.tenant, &event);
@@ -465,7 +465,7 @@ rules:
     }
 
     #[test]
-    fn who_acts_as_another_is_judged_as_who_he_is() {
+    fn the_policy_applies_to_the_impersonating_user() {
         let jane = User::authenticated("jane", &[]);
         let john = User::authenticated("john", &[]);
         for (user, other, events_of) in [(&jane, &john, 1), (&john, &jane, 0)] {

@@ -101,13 +101,13 @@ fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(source: 
 }
 
 /// The policy's decision for one request.
-pub(super) struct Verdict {
+pub(super) struct AuditDecision {
     pub(super) level: Level,
     omit_stages: Vec<String>,
     omit_managed_fields: bool,
 }
 
-impl Verdict {
+impl AuditDecision {
     /// Whether a stage is logged.
     pub(super) fn wants(&self, stage: &str) -> bool {
         self.level > Level::None && !self.omit_stages.iter().any(|omitted| omitted == stage)
@@ -185,8 +185,8 @@ impl Policy {
             if let Some(stage) = unknown(&rule.omit_stages) {
                 return Err(wrong(format!("{stage:?} is not a stage")));
             }
-            let of_objects = !rule.resources.is_empty() || !rule.namespaces.is_empty();
-            if of_objects && !rule.non_resource_urls.is_empty() {
+            let selects_objects = !rule.resources.is_empty() || !rule.namespaces.is_empty();
+            if selects_objects && !rule.non_resource_urls.is_empty() {
                 return Err(wrong(
                     "a rule cannot apply to both resources and non-resource URLs".into(),
                 ));
@@ -198,10 +198,10 @@ impl Policy {
         Ok(policy)
     }
 
-    /// Returns the verdict of the first matching rule. If none matches, nothing is logged.
-    pub(super) fn judge(&self, user: &User, info: &RequestInfo) -> Verdict {
+    /// Returns the decision of the first matching rule. If none matches, nothing is logged.
+    pub(super) fn decide(&self, user: &User, info: &RequestInfo) -> AuditDecision {
         let Some(rule) = self.rules.iter().find(|rule| rule.matches(user, info)) else {
-            return Verdict {
+            return AuditDecision {
                 level: Level::None,
                 omit_stages: Vec::new(),
                 omit_managed_fields: false,
@@ -215,7 +215,7 @@ impl Policy {
         } else {
             rule.level
         };
-        Verdict {
+        AuditDecision {
             level,
             omit_stages: self
                 .omit_stages
@@ -341,7 +341,7 @@ rules:
     fn level(user: &User, method: Method, path: &str) -> Level {
         let policy = Policy::parse(POLICY).unwrap();
         policy
-            .judge(user, &RequestInfo::parse(&method, path, &Query::parse("")))
+            .decide(user, &RequestInfo::parse(&method, path, &Query::parse("")))
             .level
     }
 
@@ -380,7 +380,7 @@ rules:
         let policy = Policy::parse(all).unwrap();
         let level = |path| {
             let info = RequestInfo::parse(&Method::POST, path, &Query::parse(""));
-            policy.judge(&User::anonymous(), &info).level
+            policy.decide(&User::anonymous(), &info).level
         };
         assert_eq!(level("/api/v1/namespaces/a/pods"), Level::RequestResponse);
         // The response to a member's join contains all private keys.
@@ -395,11 +395,11 @@ rules:
         )
         .unwrap();
         let info = RequestInfo::parse(&Method::GET, "/api/v1/pods", &Query::parse(""));
-        let verdict = policy.judge(&User::anonymous(), &info);
-        assert!(verdict.wants("RequestReceived") && !verdict.wants("ResponseStarted"));
+        let decision = policy.decide(&User::anonymous(), &info);
+        assert!(decision.wants("RequestReceived") && !decision.wants("ResponseStarted"));
         let list = serde_json::json!({"items": [{"metadata": {"name": "a", "managedFields": []}}]});
         assert_eq!(
-            verdict.trimmed(list)["items"][0]["metadata"],
+            decision.trimmed(list)["items"][0]["metadata"],
             serde_json::json!({"name": "a"})
         );
     }
@@ -409,8 +409,8 @@ rules:
         let text = "apiVersion: audit.k8s.io/v1\nkind: Policy\nmetadata:\nomitStages:\nrules:\n\
             - level: None\n  level: Request\n  users:\n  namespaces: [123]\n  resources:\n  - group:\n---\n";
         let info = RequestInfo::parse(&Method::GET, "/api/v1/namespaces/123/pods", &Query::parse(""));
-        let verdict = Policy::parse(text).unwrap().judge(&User::anonymous(), &info);
-        assert_eq!(verdict.level, Level::Request);
+        let decision = Policy::parse(text).unwrap().decide(&User::anonymous(), &info);
+        assert_eq!(decision.level, Level::Request);
     }
 
     #[test]

@@ -10,7 +10,7 @@
 
 pub(crate) mod parsed;
 pub(crate) mod relayed;
-pub(crate) mod strangers;
+pub(crate) mod unauthenticated;
 
 use std::{
     collections::HashMap,
@@ -98,7 +98,7 @@ impl Budgets {
     }
 
     /// Returns the budget of a user. The administrator's is unlimited, as in flow control.
-    pub(crate) fn of(self: &Arc<Self>, user: &Arc<User>) -> Budget {
+    pub(crate) fn for_user(self: &Arc<Self>, user: &Arc<User>) -> Budget {
         Budget((!user.is_in("system:masters")).then(|| (self.clone(), user.clone())))
     }
 }
@@ -227,9 +227,10 @@ impl Budget {
         if self.is_unlimited() || text.len() < SMALL / 4 {
             return Ok(Reservation::default());
         }
-        let size = match is_json {
-            true => parsed::parsed_size(text),
-            false => text.len() * PARSED_PER_BYTE,
+        let size = if is_json {
+            parsed::parsed_size(text)
+        } else {
+            text.len() * PARSED_PER_BYTE
         };
         let mut reservation = self.reservation(pool);
         Box::pin(reservation.reserve(2 * size)).await?;
@@ -318,7 +319,7 @@ pub(crate) mod tests {
     use super::*;
 
     pub(crate) fn budget(budgets: &Arc<Budgets>, name: &str) -> Budget {
-        budgets.of(&Arc::new(User::authenticated(name, &[])))
+        budgets.for_user(&Arc::new(User::authenticated(name, &[])))
     }
 
     async fn reserved(budget: &Budget, pool: Pool, amount: usize) -> Result<Reservation, u16> {

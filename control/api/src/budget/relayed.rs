@@ -15,7 +15,7 @@ const RESERVED: usize = 16;
 pub(crate) struct RelayedReads {
     all: Arc<Semaphore>,
     /// The part that tenants share. Their watches and slow readers must not lock out the administrator.
-    of_tenants: Allowance,
+    tenants: Allowance,
 }
 
 impl RelayedReads {
@@ -24,7 +24,7 @@ impl RelayedReads {
         let all = MAX_RELAYED.min(connections);
         Self {
             all: Arc::new(Semaphore::new(all)),
-            of_tenants: Allowance::new(all.saturating_sub(RESERVED)),
+            tenants: Allowance::new(all.saturating_sub(RESERVED)),
         }
     }
 
@@ -32,7 +32,7 @@ impl RelayedReads {
     pub(crate) fn take(&self, user: &User) -> Option<impl Send + use<>> {
         let mut share = None;
         if !user.is_in("system:masters") {
-            share = Some(self.of_tenants.take(super::tenant(user), 1)?);
+            share = Some(self.tenants.take(super::tenant(user), 1)?);
         }
         Some((share, Arc::clone(&self.all).try_acquire_owned().ok()?))
     }

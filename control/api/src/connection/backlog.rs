@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::timeouts::Hold;
+use super::timeouts::RequestGuard;
 use crate::{
     budget::{Budget, Pool, Reservation, SMALL},
     response::Body,
@@ -151,8 +151,8 @@ pub(crate) struct Backlogs {
 }
 
 impl Backlogs {
-    /// Prepares a response for sending on this connection. The response keeps `hold` until its body ends.
-    pub(crate) fn send(&self, mut response: Response<Body>, hold: Hold) -> Response<CountedBody> {
+    /// Prepares a response for sending on this connection. The response keeps `guard` until its body ends.
+    pub(crate) fn send(&self, mut response: Response<Body>, guard: RequestGuard) -> Response<CountedBody> {
         let backlog = response.extensions_mut().remove::<Backlog>();
         if let Some(Backlog(state)) = &backlog {
             let mut open = self.open.lock();
@@ -165,7 +165,7 @@ impl Backlogs {
         response.map(|body| CountedBody {
             body,
             backlog,
-            _hold: hold,
+            _guard: guard,
         })
     }
 
@@ -197,11 +197,11 @@ pub(crate) enum BodyError {
     OverBudget,
 }
 
-/// A response body whose frames are counted, with its request's [`Hold`].
+/// A response body whose frames are counted, with its request's [`RequestGuard`].
 pub(crate) struct CountedBody {
     body: Body,
     backlog: Option<Backlog>,
-    _hold: Hold,
+    _guard: RequestGuard,
 }
 
 impl http_body::Body for CountedBody {
@@ -253,7 +253,10 @@ mod tests {
         let mut response = Response::new(body);
         charge(&mut response, budget, false).await.unwrap();
         connection
-            .send(response, Hold::new(super::super::timeouts::Activity::new(None)))
+            .send(
+                response,
+                RequestGuard::new(super::super::timeouts::Activity::new(None)),
+            )
             .into_body()
     }
 

@@ -87,13 +87,13 @@ impl Activity {
     }
 }
 
-/// One request's claim on its connection. It counts from [`Hold::engage`] until it is dropped.
-pub(crate) struct Hold {
+/// One request's claim on its connection. It counts from [`RequestGuard::engage`] until it is dropped.
+pub(crate) struct RequestGuard {
     activity: Arc<Activity>,
     engaged: bool,
 }
 
-impl Hold {
+impl RequestGuard {
     pub(crate) fn new(activity: Arc<Activity>) -> Self {
         Self {
             activity,
@@ -122,7 +122,7 @@ impl Hold {
     }
 }
 
-impl Drop for Hold {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         if self.engaged {
             let mut state = self.activity.0.lock();
@@ -142,8 +142,8 @@ mod tests {
     async fn the_deadline_runs_from_the_end_of_the_last_engaged_request() {
         let activity = Activity::new(None);
         let start = Instant::now();
-        let _anonymous = Hold::new(activity.clone());
-        let mut watch = Hold::new(activity.clone());
+        let _anonymous = RequestGuard::new(activity.clone());
+        let mut watch = RequestGuard::new(activity.clone());
         watch.engage(&Budget::default()).unwrap();
         let request = async move {
             sleep(Duration::from_secs(250)).await;

@@ -32,7 +32,6 @@ pub(crate) use resolve::Backend;
 pub(crate) use shares::Holder;
 use shares::Shares;
 pub(crate) use tls::Trust;
-pub(crate) use transfer::open_transfer;
 
 use crate::{
     Members,
@@ -61,8 +60,8 @@ pub(crate) struct Remote {
 
 impl Remote {
     /// Reads an object with `url` or `service`, and `caBundle`.
-    pub(crate) fn of(config: &Value) -> Self {
-        let trust = Trust::of(meta::text(config, "caBundle"));
+    pub(crate) fn from_config(config: &Value) -> Self {
+        let trust = Trust::from_ca_bundle(meta::text(config, "caBundle"));
         if let Some(service) = config.get("service") {
             let [namespace, name, path] =
                 ["namespace", "name", "path"].map(|field| meta::text(service, field));
@@ -158,16 +157,6 @@ impl Dialer {
         Ok(Box::new(holding(self.node(node).await?, permit)))
     }
 
-    /// Opens a stream to a backend, with TLS if `tls` has the expected name and whom to trust. A pod that
-    /// refuses the connection may show only later: the stream ends, and the [`Refusal`] has the reason.
-    pub(crate) async fn connect(
-        &self,
-        backend: &Backend,
-        tls: Option<(&str, &Trust)>,
-    ) -> Result<(BoxStream, Refusal), Status> {
-        self.connect_as(backend, tls, None).await
-    }
-
     /// Opens a TLS stream outside the pool, for an upgrade.
     pub(crate) async fn open(
         &self,
@@ -184,10 +173,12 @@ impl Dialer {
         remote: &Remote,
     ) -> Result<(BoxStream, Refusal), Status> {
         let tls = Some((remote.host.as_str(), &remote.trust));
-        self.connect_as(backend, tls, remote.identity.as_ref()).await
+        self.connect(backend, tls, remote.identity.as_ref()).await
     }
 
-    async fn connect_as(
+    /// Opens a stream to a backend, with TLS if `tls` has the expected name and whom to trust. A pod that
+    /// refuses the connection may show only later: the stream ends, and the [`Refusal`] has the reason.
+    pub(crate) async fn connect(
         &self,
         backend: &Backend,
         tls: Option<(&str, &Trust)>,
@@ -299,7 +290,7 @@ mod tests {
             let by_url = json!({"url": format!("https://127.0.0.1:9443{given}")});
             let by_service = json!({"service": {"path": given}});
             assert_eq!(
-                [by_url, by_service].map(|config| Remote::of(&config).path),
+                [by_url, by_service].map(|config| Remote::from_config(&config).path),
                 [sent; 2]
             );
         }

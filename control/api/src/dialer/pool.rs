@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Backend, Trust};
-use crate::{front_proxy::Identity, response::Body};
+use crate::{front_proxy::Identity, response::Body, tunnels::spawn_for_stream};
 
 /// A connection is closed after one to two of these without a request: sooner than most servers would, so
 /// that a request seldom meets their close.
@@ -28,13 +28,9 @@ impl Pool {
     }
 
     /// Keeps a connection, once its current response has been read to the end.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the other end of the connection sees the task die"
-    )]
     pub(super) fn keep(&self, key: Key, mut sender: SendRequest<Body>) {
         let idle = self.0.clone();
-        tokio::spawn(async move {
+        spawn_for_stream(async move {
             if sender.ready().await.is_ok() {
                 let mut idle = idle.lock();
                 let senders = idle.entry(key).or_default();

@@ -1,8 +1,7 @@
 //! A connection to a port of a pod, through its node: a port-forward over a WebSocket with two channels
 //! (data, error), which looks like a plain stream here.
 //!
-//! The parameter `podIP` makes the agent dial the pod's address instead of its loopback. Agents before 0.3.0
-//! ignore it.
+//! The parameter `podIP` makes the agent dial the pod's address instead of its loopback.
 
 use std::sync::Arc;
 
@@ -16,7 +15,7 @@ use tokio_tungstenite::{
 };
 
 use super::{Dialer, resolve::PodAddress};
-use crate::{members::BoxStream, status::Status};
+use crate::{members::BoxStream, status::Status, tunnels::spawn_for_stream};
 
 /// Binary messages, whose first byte is the channel.
 const PROTOCOL: &str = "v4.channel.k8s.io";
@@ -40,10 +39,6 @@ impl Refusal {
 ///
 /// # Errors
 /// As [`Dialer::node_for`], and 502 when the node does not take the port-forward.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the other end of the connection sees the task die"
-)]
 pub(super) async fn dial(
     dialer: &Dialer,
     node: &str,
@@ -67,11 +62,8 @@ pub(super) async fn dial(
     let (socket, _) = client_async(request, stream).await.map_err(|e| failed(&e))?;
     let (near, far) = tokio::io::duplex(CHUNK);
     let refusal = Refusal::default();
-    tokio::spawn({
-        let stop = dialer.stop.clone();
-        let refusal = refusal.clone();
-        async move { stop.run_until_cancelled(pump(socket, far, refusal)).await }
-    });
+    let pumping = pump(socket, far, refusal.clone());
+    spawn_for_stream(dialer.stop.clone().run_until_cancelled_owned(pumping));
     Ok((near, refusal))
 }
 

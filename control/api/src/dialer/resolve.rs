@@ -4,6 +4,7 @@ use std::fmt;
 
 use rand::seq::IndexedRandom as _;
 use serde_json::Value;
+use skiff_objects::{PodFacts as _, ServiceFacts as _};
 use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 use skiff_resources::value::{list, text};
 
@@ -55,9 +56,9 @@ impl Backend {
     ///
     /// # Errors
     /// 400 if the pod has no address yet.
-    pub(crate) fn of_pod(pod: &Value, port: u16, address: PodAddress) -> Result<Self, Status> {
+    pub(crate) fn for_pod(pod: &Value, port: u16, address: PodAddress) -> Result<Self, Status> {
         let name = text(pod, "metadata.name");
-        let node = text(pod, "spec.nodeName");
+        let node = pod.node_name();
         if node.is_empty() || text(pod, "status.podIP").is_empty() {
             return Err(Status::bad_request(format!(
                 "pod {name} does not have an address yet"
@@ -84,7 +85,7 @@ pub(crate) fn remote(storage: &Storage, remote: &Remote) -> Result<Backend, Stat
     };
     let service = storage.try_peek("", "services", namespace, name)?;
     let service = service.ok_or_else(|| Status::unavailable(format!("service \"{name}\" not found")))?;
-    if service["spec"]["type"] == "ExternalName" {
+    if service.is_external_name() {
         return Ok(host(text(&service, "spec.externalName")));
     }
     let port = remote.port.to_string();
@@ -131,10 +132,7 @@ pub(crate) fn endpoint(
     let namespace = meta::namespace(service);
     let name = meta::name(service);
     // An unreadable slice or pod is no backend, and the others still serve.
-    let slices = match storage.resource("discovery.k8s.io", "v1", "endpointslices") {
-        Some(resource) => storage.all(resource, namespace)?.1,
-        None => Vec::new(),
-    };
+    let slices = storage.all(storage.built_in("discovery.k8s.io", "endpointslices")?, namespace)?;
     let slices = slices
         .iter()
         .filter(|slice| slice["metadata"]["labels"][SERVICE_NAME] == *name);
@@ -145,7 +143,7 @@ pub(crate) fn endpoint(
         PodAddress::Primary
     };
     let backend = |(endpoint, port): (&Value, u16)| match text(endpoint, "targetRef.kind") {
-        "Pod" => Backend::of_pod(
+        "Pod" => Backend::for_pod(
             &*storage.peek("", "pods", namespace, text(endpoint, "targetRef.name"))?,
             port,
             address,

@@ -28,7 +28,7 @@ static SYSTEM_ROOTS: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(host
 
 impl Trust {
     /// Parses a `caBundle`, which is base64.
-    pub(crate) fn of(ca_bundle: &str) -> Self {
+    pub(crate) fn from_ca_bundle(ca_bundle: &str) -> Self {
         match ca_bundle {
             "" => Self::System,
             // A bundle that does not decode has no certificate, so every handshake is refused.

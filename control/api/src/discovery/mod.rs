@@ -51,11 +51,7 @@ pub(crate) fn version(emulated: KubernetesVersion) -> Bytes {
         "buildDate": "1970-01-01T00:00:00Z",
         "goVersion": "none (rust)",
         "compiler": "rustc",
-        "platform": format!("linux/{}", match std::env::consts::ARCH {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            other => other,
-        }),
+        "platform": format!("linux/{}", skiff_protocol::kubelet::architecture()),
     });
     Bytes::from(value.to_string())
 }

@@ -4,7 +4,7 @@
 //! another client changes them.
 
 use serde_json::Value;
-use skiff_formats::json::list;
+use skiff_formats::json::{entries, list};
 use skiff_protocol::{
     earlier_releases::{FieldPath, field_path, hand_over, has_former_manager},
     names::local_volume,
@@ -88,9 +88,8 @@ fn conditions(types: &str) -> Vec<FieldPath> {
 }
 
 fn huge_pages(node: &Value) -> Vec<FieldPath> {
-    let capacity = node["status"]["capacity"].as_object().into_iter().flatten();
-    capacity
+    entries(node, "status.capacity")
         .filter(|(name, _)| name.starts_with("hugepages-"))
-        .map(|(name, _)| field_path(["status", "capacity", name.as_str()]))
+        .map(|(name, _)| field_path(["status", "capacity", name]))
         .collect()
 }

@@ -1,4 +1,4 @@
-//! What each version of Kubernetes has added to the API that skiff serves.
+//! The additions of each version of Kubernetes to the API that skiff serves.
 //!
 //! The fields follow from the OpenAPI document of each release, and the gates from the defaults in
 //! Kubernetes' `versioned_feature_list.yaml`. A gate that is still off in the latest version stands under

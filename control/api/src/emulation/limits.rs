@@ -4,13 +4,12 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 use skiff_formats::json::{entries, get, get_mut, has, int, list, list_mut, remove, text};
+use skiff_objects::{ContainerFacts, containers};
 use skiff_resources::{
     Part, Resource,
     validate::{Errors, Path, names::dns1035_label},
     value::same,
 };
-
-const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
 /// A write after its defaults, in the stored shape.
 pub(super) struct Write<'a> {
@@ -52,7 +51,7 @@ pub(super) fn drop_image_volumes(spec: &mut Value) {
     };
     let dropped = volumes.extract_if(.., |volume| has(volume, "image"));
     let names: HashSet<_> = dropped.map(|volume| text(&volume, "name").to_owned()).collect();
-    for field in CONTAINER_LISTS {
+    for field in containers::LISTS {
         for container in list_mut(spec, field) {
             if let Some(Value::Array(mounts)) = get_mut(container, "volumeMounts") {
                 mounts.retain(|mount| !names.contains(text(mount, "name")));
@@ -67,7 +66,7 @@ pub(super) fn drop_restart_policies(spec: &mut Value) {
         remove(container, "restartPolicy");
     }
     for container in list_mut(spec, "initContainers") {
-        if !is_sidecar(container) {
+        if !container.is_sidecar() {
             remove(container, "restartPolicy");
         }
     }
@@ -75,7 +74,7 @@ pub(super) fn drop_restart_policies(spec: &mut Value) {
 
 /// Drops the stop signals of a pod spec's containers, and each `lifecycle` that held nothing else.
 pub(super) fn drop_stop_signals(spec: &mut Value) {
-    for field in CONTAINER_LISTS {
+    for field in containers::LISTS {
         for container in list_mut(spec, field) {
             let had_signal = remove(container, "lifecycle.stopSignal").is_some();
             if had_signal && entries(container, "lifecycle").next().is_none() {
@@ -83,10 +82,6 @@ pub(super) fn drop_stop_signals(spec: &mut Value) {
             }
         }
     }
-}
-
-fn is_sidecar(init_container: &Value) -> bool {
-    text(init_container, "restartPolicy") == "Always"
 }
 
 /// Returns the containers of a list whose resources differ between two pod specs.
@@ -98,7 +93,7 @@ fn resized<'a>(new: &'a Value, old: &'a Value, field: &str) -> impl Iterator<Ite
 
 pub(super) fn refuse_init_container_resize(errors: &mut Errors, write: &Write<'_>) {
     if let Some(old) = write.resized()
-        && !resized(&write.new["spec"], &old["spec"], "initContainers").all(is_sidecar)
+        && !resized(&write.new["spec"], &old["spec"], "initContainers").all(ContainerFacts::is_sidecar)
     {
         let detail = "resources for non-sidecar init containers are immutable";
         errors.forbidden(&Path::root("spec"), detail);
@@ -122,7 +117,7 @@ pub(super) fn refuse_job_resize(errors: &mut Errors, write: &Write<'_>) {
     }
     let [new, old] = [write.new, old].map(|job| &job["spec"]["template"]["spec"]);
     let is_resized = |field| resized(new, old, field).next().is_some();
-    if CONTAINER_LISTS.into_iter().any(is_resized) {
+    if containers::LISTS.into_iter().any(is_resized) {
         errors.invalid_without_value(&Path::root("spec.template"), "field is immutable");
     }
 }
@@ -131,7 +126,7 @@ pub(super) fn refuse_restart_of_all_containers(errors: &mut Errors, write: &Writ
     let Some((path, spec)) = write.pod_spec() else {
         return;
     };
-    for field in CONTAINER_LISTS {
+    for field in containers::LISTS {
         for (index, container) in list(spec, field).iter().enumerate() {
             for (number, rule) in list(container, "restartPolicyRules").iter().enumerate() {
                 let action = text(rule, "action");

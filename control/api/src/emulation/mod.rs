@@ -37,7 +37,7 @@ pub(crate) struct Emulation {
 
 impl Emulation {
     /// Returns the API of a version, and builds it on first use.
-    pub(crate) fn of(version: KubernetesVersion) -> &'static Self {
+    pub(crate) fn for_version(version: KubernetesVersion) -> &'static Self {
         static ALL: PerVersion<Emulation> = PerVersion::new();
         ALL.get_or_init(version, || Self::new(version))
     }
@@ -46,11 +46,13 @@ impl Emulation {
         let later = ADDITIONS.iter().filter(|(since, _)| *since > version.minor());
         let later: Vec<_> = later.flat_map(|(_, additions)| *additions).collect();
         let known = types_without(later.iter().filter_map(|addition| match addition {
-            Addition::Fields(of, names) => Some((*of, *names)),
+            Addition::Fields(type_name, names) => Some((*type_name, *names)),
             _ => None,
         }));
         let enabled = types_without(later.iter().filter_map(|addition| match addition {
-            Addition::Fields(of, names) | Addition::Gate(of, names) => Some((*of, *names)),
+            Addition::Fields(type_name, names) | Addition::Gate(type_name, names) => {
+                Some((*type_name, *names))
+            }
             _ => None,
         }));
         let mut resources = skiff_resources::table().to_vec();
@@ -203,7 +205,7 @@ impl Emulation {
 
 /// Returns the built-in resources that a version has.
 pub fn resources_of(version: KubernetesVersion) -> &'static [Arc<Resource>] {
-    Emulation::of(version).resources()
+    Emulation::for_version(version).resources()
 }
 
 /// Returns the oldest version whose emulation has the feature of a gate. An emulated version has no switches,
@@ -222,12 +224,14 @@ pub fn first_version_with_gate(gate: &str) -> KubernetesVersion {
 /// Returns the types without some fields. Each item is a type, and names that spaces separate.
 fn types_without(fields: impl Iterator<Item = (&'static str, &'static str)>) -> &'static Subset {
     let absent: Vec<_> = fields
-        .flat_map(|(of, names)| names.split(' ').map(move |name| (of, name)))
+        .flat_map(|(type_name, names)| names.split(' ').map(move |name| (type_name, name)))
         .collect();
     if absent.is_empty() {
         return Subset::ALL;
     }
-    Box::leak(Box::new(Subset::without(|of, name| absent.contains(&(of, name)))))
+    Box::leak(Box::new(Subset::without(|type_name, name| {
+        absent.contains(&(type_name, name))
+    })))
 }
 
 /// One value for each version, made on first use.

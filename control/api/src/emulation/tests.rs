@@ -34,7 +34,7 @@ fn fields_in(types: &Subset) -> BTreeSet<(&'static str, &'static str)> {
 fn every_addition_exists_in_the_latest_version_and_not_in_the_one_before_it() {
     let latest = fields_in(Subset::ALL);
     for (since, additions) in ADDITIONS {
-        let before = Emulation::of(KubernetesVersion::nearest(u32::from(since) - 1));
+        let before = Emulation::for_version(KubernetesVersion::nearest(u32::from(since) - 1));
         let (known, enabled) = (fields_in(before.known), fields_in(before.enabled));
         for addition in additions {
             match *addition {
@@ -67,7 +67,7 @@ fn every_addition_exists_in_the_latest_version_and_not_in_the_one_before_it() {
 
 #[test]
 fn the_latest_version_serves_the_table_itself() {
-    let latest = Emulation::of(KubernetesVersion::LATEST);
+    let latest = Emulation::for_version(KubernetesVersion::LATEST);
     assert!(latest.later.is_empty());
     let rows = latest.resources().iter().map(Arc::as_ptr);
     assert!(rows.eq(skiff_resources::table().iter().map(Arc::as_ptr)));

@@ -210,11 +210,10 @@ fn terms(json: &[u8]) -> Option<Box<[Term]>> {
     ))]);
     for endpoint in endpoints.iter().flatten() {
         terms.insert(hash(node_key(&endpoint.node)));
-        let addresses = endpoint
-            .addresses
-            .iter()
-            .filter(|_| metadata.labels.headless.is_some());
-        terms.extend(addresses.filter_map(|address| Some(hash(address_key(address.parse().ok()?)))));
+        if metadata.labels.headless.is_some() {
+            let addresses = endpoint.addresses.iter();
+            terms.extend(addresses.filter_map(|address| Some(hash(address_key(address.parse().ok()?)))));
+        }
     }
     Some(terms.into_iter().collect())
 }

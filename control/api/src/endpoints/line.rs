@@ -34,29 +34,15 @@ impl Line {
         self.json.len()
     }
 
-    /// Appends the line with the whole slice, for agents up to 0.3.0, which do not accept gzip. The slice is
-    /// neither parsed nor cached.
-    pub fn append_plain(&self, out: &mut Vec<u8>) {
-        self.append(out, &self.json);
-    }
-
     /// Returns the line with the fields that an agent reads, as a part of a gzip stream.
     pub fn compressed(&self) -> &Part {
         self.compressed.get_or_init(|| {
-            let mut line = Vec::new();
             // If the slice cannot be reduced, the agent gets all of it.
-            self.append(
-                &mut line,
-                without_bookkeeping(&self.json).as_deref().unwrap_or(&self.json),
-            );
+            let reduced = without_bookkeeping(&self.json);
+            let slice = reduced.as_deref().unwrap_or(&self.json);
+            let line = [format!(r#"{{"add":[{},"#, self.id).as_bytes(), slice, b"]}\n"].concat();
             COMPRESSOR.lock().compress(&line)
         })
-    }
-
-    fn append(&self, out: &mut Vec<u8>, slice: &[u8]) {
-        for part in [format!(r#"{{"add":[{},"#, self.id).as_bytes(), slice, b"]}\n"] {
-            out.extend_from_slice(part);
-        }
     }
 }
 

@@ -40,7 +40,6 @@ pub(crate) async fn answer(hub: &Hub, call: Call) -> Result<Response<Body>, Stat
     if call.request.method() != Method::POST {
         return Err(Status::method_not_allowed());
     }
-    let is_compressed = response::takes_gzip(call.request.headers());
     let subscription: Subscription = serde_json::from_slice(&body::read(call.request.into_body()).await?)
         .map_err(|error| Status::bad_request(format!("invalid subscription: {error}")))?;
     let store = hub.storage.store().clone();
@@ -62,8 +61,11 @@ pub(crate) async fn answer(hub: &Hub, call: Call) -> Result<Response<Body>, Stat
     });
     let end = tokio::time::sleep(response::stream_lifetime());
     let chunks = batches.flat_map(move |batch| stream::iter(chunks(batch, store.revision())));
-    let body = encode(chunks.take_until(end), is_compressed.then(gzip::Stream::default));
-    Ok(response::stream(body, "application/json", is_compressed))
+    Ok(response::stream(
+        encode(chunks.take_until(end)),
+        "application/json",
+        true,
+    ))
 }
 
 /// The lines that are sent together.
@@ -99,29 +101,18 @@ fn chunks(batch: Batch, revision: u64) -> impl Iterator<Item = Chunk> {
     })
 }
 
-impl Chunk {
-    fn encode(&self, gzip: Option<&mut gzip::Stream>) -> Bytes {
+/// Returns the compressed body of a response.
+fn encode(chunks: impl Stream<Item = Chunk>) -> impl Stream<Item = Bytes> {
+    let mut gzip = gzip::Stream::default();
+    chunks.map(Some).chain(stream::iter([None])).map(move |chunk| {
+        let Some(chunk) = chunk else {
+            return std::mem::take(&mut gzip).end();
+        };
         let mut out = Vec::new();
-        if let Some(gzip) = gzip {
-            for line in &self.added {
-                out.extend_from_slice(&gzip.add(line.compressed()));
-            }
-            out.extend_from_slice(&gzip.add_plain(self.own.as_bytes()));
-        } else {
-            for line in &self.added {
-                line.append_plain(&mut out);
-            }
-            out.extend_from_slice(self.own.as_bytes());
+        for line in &chunk.added {
+            out.extend_from_slice(&gzip.add(line.compressed()));
         }
+        out.extend_from_slice(&gzip.add_plain(chunk.own.as_bytes()));
         out.into()
-    }
-}
-
-/// Returns the body of a response, which is compressed if `gzip` is given.
-fn encode(chunks: impl Stream<Item = Chunk>, mut gzip: Option<gzip::Stream>) -> impl Stream<Item = Bytes> {
-    let chunks_and_end = chunks.map(Some).chain(stream::iter([None]));
-    chunks_and_end.map(move |chunk| match chunk {
-        Some(chunk) => chunk.encode(gzip.as_mut()),
-        None => gzip.take().map(gzip::Stream::end).unwrap_or_default(),
     })
 }

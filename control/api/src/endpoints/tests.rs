@@ -40,10 +40,10 @@ impl Node {
 
     /// Applies the batch that is ready, if any, and describes it.
     fn read(&mut self, inbox: &mut Inbox) -> Option<String> {
-        let bytes: Vec<u8> = chunks(inbox.next().now_or_never()?.unwrap(), 1)
-            .flat_map(|chunk| chunk.encode(None))
-            .collect();
-        let lines = str::from_utf8(&bytes).unwrap().lines();
+        let body = encode(stream::iter(chunks(inbox.next().now_or_never()?.unwrap(), 1)));
+        let body = body.collect::<Vec<_>>().now_or_never().unwrap().concat();
+        let text = std::io::read_to_string(flate2::read::GzDecoder::new(&body[..])).unwrap();
+        let lines = text.lines();
         let mut seen: Vec<_> = lines
             .map(
                 |line| match serde_json::from_str::<Message<Value>>(line).unwrap() {
@@ -124,9 +124,7 @@ async fn a_compressed_stream_is_whole_and_lacks_only_what_no_agent_reads() {
         index.set(&number.to_string().into(), Some(stored.to_string().into()));
     }
     let batch = Node::default().join(index, &["n/web"]).next().await.unwrap();
-    let body: Vec<_> = encode(stream::iter(chunks(batch, 7)), Some(Default::default()))
-        .collect()
-        .await;
+    let body: Vec<_> = encode(stream::iter(chunks(batch, 7))).collect().await;
     assert!(body.len() > 2, "the batch takes several chunks");
     let text = std::io::read_to_string(flate2::read::GzDecoder::new(&body.concat()[..])).unwrap();
     let mut lines: Vec<Value> = text.lines().map(|line| line.parse().unwrap()).collect();

@@ -14,12 +14,14 @@ use crate::{
 /// the roles must be as fresh as the request: local ones for a stale read, current ones for everything else.
 pub(super) async fn learn_roles(app: &App, info: &RequestInfo, query: &Query) -> Result<(), Status> {
     let is_read = matches!(info.verb, "get" | "list" | "watch") && info.subresource.is_empty();
-    let at_least = match info.is_resource {
-        true if is_read => query.number("resourceVersion")?,
-        true => None,
+    let at_least = if !info.is_resource {
         // Non-resource paths must not wait: they include health checks, and the traffic between members that
         // restores the quorum.
-        false => Some(0),
+        Some(0)
+    } else if is_read {
+        query.number("resourceVersion")?
+    } else {
+        None
     };
     app.registry.fresh(at_least).await?;
     app.registry.rebuild_policy()

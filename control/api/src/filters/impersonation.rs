@@ -58,7 +58,7 @@ enum Identity<'a> {
 }
 
 impl<'a> Identity<'a> {
-    fn of(user: &'a User) -> Self {
+    fn new(user: &'a User) -> Self {
         if let Some(node) = user.name.strip_prefix("system:node:")
             && names::dns1123_subdomain(node).is_empty()
         {
@@ -93,7 +93,7 @@ pub(super) fn authorize(
         storage,
         requester,
         wanted: &wanted,
-        identity: Identity::of(&wanted),
+        identity: Identity::new(&wanted),
     };
     let mut first_refusal = None;
     for &mode in attempt.modes() {
@@ -164,7 +164,7 @@ impl Attempt<'_> {
     /// Whether the requester is a ServiceAccount whose token names this node.
     fn runs_on(&self, node: &str) -> bool {
         let nodes = self.requester.extra.get(NODE_NAME_KEY);
-        matches!(Identity::of(self.requester), Identity::Account { .. })
+        matches!(Identity::new(self.requester), Identity::Account { .. })
             && nodes.is_some_and(|nodes| *nodes == [node])
     }
 

@@ -4,6 +4,7 @@
 mod authn;
 mod authz;
 mod impersonation;
+mod old_agents;
 mod peer;
 
 use std::{
@@ -25,8 +26,8 @@ pub(crate) use peer::Peer;
 use crate::{
     app::App,
     audit::Trail,
-    budget::{Pool, strangers::Stranger},
-    connection::{backlog, timeouts::Hold},
+    budget::{Pool, unauthenticated::RequestSender},
+    connection::{backlog, timeouts::RequestGuard},
     handlers::{join, members, stream::leader},
     images,
     members::{Certificate, Revocation},
@@ -48,10 +49,10 @@ pub(crate) async fn handle(
     app: Arc<App>,
     request: Request<Incoming>,
     peer: &Peer,
-    hold: &mut Hold,
+    guard: &mut RequestGuard,
 ) -> Response<Body> {
     let span = request_span(&request);
-    respond(app, request, peer, hold).instrument(span).await
+    respond(app, request, peer, guard).instrument(span).await
 }
 
 /// Creates the span of a request. It holds neither the query nor a header, because both may carry
@@ -75,12 +76,17 @@ fn shortened(text: &str) -> &str {
     &text[..text.floor_char_boundary(MAX_SPAN_FIELD_BYTES)]
 }
 
-async fn respond(app: Arc<App>, request: Request<Incoming>, peer: &Peer, hold: &mut Hold) -> Response<Body> {
+async fn respond(
+    app: Arc<App>,
+    request: Request<Incoming>,
+    peer: &Peer,
+    guard: &mut RequestGuard,
+) -> Response<Body> {
     let begun = Instant::now();
     let sender = if peer.certificate.key.is_empty() {
-        Stranger::new(peer.address.ip(), &request)
+        RequestSender::new(peer.address.ip(), &request)
     } else {
-        Stranger::certified(peer.address.ip())
+        RequestSender::certified(peer.address.ip())
     };
     let query = Query::parse(request.uri().query().unwrap_or_default());
     let info = Arc::new(RequestInfo::parse(request.method(), request.uri().path(), &query));
@@ -120,6 +126,7 @@ async fn respond(app: Arc<App>, request: Request<Incoming>, peer: &Peer, hold: &
     let mut class = None;
     let work = async {
         let (mut call, member) = admitted.await?;
+        old_agents::check(&app, &call).await?;
         call.warnings = warnings.clone();
         let is_anonymous = call.user.is_in("system:unauthenticated");
         if !is_anonymous {
@@ -127,7 +134,7 @@ async fn respond(app: Arc<App>, request: Request<Incoming>, peer: &Peer, hold: &
         }
         // Anonymous users reach resources only through a role that an administrator has bound to them.
         if call.info.is_resource || !is_anonymous {
-            hold.engage(&call.budget)?;
+            guard.engage(&call.budget)?;
         }
         let budget = call.budget.clone();
         // A list waits once its size is known. So does a node's lease, which is normally too small to wait.
@@ -155,20 +162,23 @@ async fn respond(app: Arc<App>, request: Request<Incoming>, peer: &Peer, hold: &
         backlog::charge(&mut response, &budget, waits_by_size).await?;
         Ok(response)
     };
-    let answered = app.strangers.serve(&sender, pin!(work)).await;
+    let answered = app.unauthenticated.serve(&sender, pin!(work)).await;
     let mut response = match answered {
         Ok(response) => response,
         Err(status) => {
             let headers = format_headers.into_iter().flatten().collect();
             let query = Query::parse(uri.query().unwrap_or_default());
-            let failure = |status: &Status| match images::is_distribution(&info.path) {
-                true => images::failure(status),
-                false => response::failure(status, &headers, &query),
+            let failure = |status: &Status| {
+                if images::is_distribution(&info.path) {
+                    images::failure(status)
+                } else {
+                    response::failure(status, &headers, &query)
+                }
             };
             let mut response = failure(&status);
             if status.code == 403 {
                 let length = hyper::body::Body::size_hint(response.body()).lower() as usize;
-                match app.strangers.charge_refusal(peer.address.ip(), length) {
+                match app.unauthenticated.charge_refusal(peer.address.ip(), length) {
                     Ok(Some(charge)) => response.body_mut().keep_until_sent(charge),
                     Ok(None) => {}
                     Err(status) => response = failure(&status),
@@ -276,7 +286,7 @@ async fn admit(
         info,
         row,
         query,
-        budget: app.budgets.of(&user),
+        budget: app.budgets.for_user(&user),
         user,
         certificate,
         source: peer.address.ip(),

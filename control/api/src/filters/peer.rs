@@ -120,7 +120,7 @@ impl Peer {
         app.members.as_ref()?.member_of(user, &self.certificate.key)
     }
 
-    pub(crate) fn of(certificate: Option<&CertificateDer<'_>>, address: SocketAddr) -> Self {
+    pub(crate) fn new(certificate: Option<&CertificateDer<'_>>, address: SocketAddr) -> Self {
         let anonymous = Self {
             address,
             relay_as: None,

@@ -10,6 +10,8 @@ use std::{net::IpAddr, sync::Arc};
 use http::Response;
 use serde::Deserialize;
 use serde_json::Value;
+use skiff_objects::{Conditions as _, NodeFacts as _};
+use skiff_protocol::release::TooOld;
 
 use crate::{
     JoinError, NODE_KEY,
@@ -34,7 +36,7 @@ struct JoinRequest {
     /// The address that the node would register.
     #[serde(default)]
     address: String,
-    /// The local address of the node's connection. Agents of 0.1.0 and 0.2.0 send none.
+    /// The local address of the node's connection. Only an agent that is too old sends none.
     source: Option<IpAddr>,
 }
 
@@ -91,11 +93,13 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
                 "a node name has 1 to {MAX_NAME} characters"
             )));
         }
+        if request.source.is_none() {
+            return Err(TooOld(format!("the agent of node {}", request.node)).into());
+        }
         let signed = join.sign_node(&request.token, &request.node, &request.csr).await;
         // Only a client with a valid token learns about other nodes.
-        if signed.is_ok()
-            && let Some(nodes) = app.registry.resource("", "v1", "nodes")
-        {
+        if signed.is_ok() {
+            let nodes = app.registry.built_in("", "nodes")?;
             let nodes = app.registry.list_values(nodes, "").await?;
             let key = join.key(&request.csr).map_err(refused)?;
             if let Some(why) = clash(&nodes, &request, &key, call.source) {
@@ -128,15 +132,14 @@ fn clash(nodes: &[Arc<Value>], request: &JoinRequest, key: &str, seen_as: IpAddr
         return None;
     }
     let has_address = |node: &&Arc<Value>| {
-        let addresses = node["status"]["addresses"].as_array().into_iter().flatten();
-        addresses
-            .filter(|address| address["type"] == "InternalIP" || address["type"] == "ExternalIP")
-            .any(|address| address["address"] == request.address.as_str())
+        let mut addresses = node
+            .node_addresses("InternalIP")
+            .chain(node.node_addresses("ExternalIP"));
+        addresses.any(|address| address == request.address)
     };
-    // A node without a recent heartbeat may have lost its address to this one.
-    let is_ready = |node: &Value| meta::has_condition(node, "Ready", "True");
     let mut others = nodes.iter().filter(|node| meta::name(node) != request.node);
-    let other = others.find(|node| has_address(node) && is_ready(node))?;
+    // A node without a recent heartbeat may have lost its address to this one.
+    let other = others.find(|node| has_address(node) && node.is_ready())?;
     Some(format!(
         "the address {} is already used by node {}: each node needs a unique address that the other nodes can reach; set it with --node-ip",
         request.address,

@@ -5,17 +5,19 @@ use std::sync::Arc;
 
 use http::Response;
 use hyper_util::rt::TokioIo;
+use skiff_protocol::release::{self, TooOld};
 
 use super::stream::{leader, relay, require_upgrade};
 use crate::{
     app::App,
     members::{
         ADDRESS_HEADER, Announcement, CLIENT_PATH, JOIN_PATH, MEMBERS_PATH, NODE_PATH, NODE_PROTOCOL,
-        Requester, StreamKind, UPGRADE_PATH, VERSION_HEADER,
+        StreamKind, UPGRADE_PATH, VERSION_HEADER,
     },
     request::{Call, RequestInfo, accept::Accepted, below, body},
     response::{Answer, Body, switching},
     status::Status,
+    tunnels::spawn_for_stream,
 };
 
 /// Whether a path is served here.
@@ -35,10 +37,6 @@ pub(crate) fn is_for_members(info: &RequestInfo) -> bool {
 }
 
 /// Answers an authorized request. `member` is the sender's ID if it is a member.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the other end of the connection sees the task die"
-)]
 pub(crate) async fn answer(
     app: &Arc<App>,
     mut call: Call,
@@ -76,10 +74,18 @@ pub(crate) async fn answer(
         let text = |name| Some(headers.get(name)?.to_str().ok()?.to_owned());
         let announced = Announcement {
             address: text(ADDRESS_HEADER),
-            version: text(VERSION_HEADER),
+            version: text(VERSION_HEADER).unwrap_or_default(),
         };
+        if !release::is_supported(&announced.version) {
+            let address = announced.address.as_deref().unwrap_or("an unknown address");
+            let refusal = TooOld(format!("the server at {address} (member {id})"));
+            if app.old_peers.record(&call.certificate.key) {
+                tracing::warn!("{refusal}");
+            }
+            return Err(refusal.into());
+        }
         let upgraded = hyper::upgrade::on(&mut call.request);
-        tokio::spawn(async move {
+        spawn_for_stream(async move {
             match upgraded.await {
                 Ok(io) => members.accept(id, kind, &announced, Box::new(TokioIo::new(io))),
                 Err(error) => tracing::debug!(id, %error, "the upgrade of a member's stream failed"),
@@ -87,15 +93,8 @@ pub(crate) async fn answer(
         });
         return Ok(switching(kind.protocol()));
     }
-    let asker = match member {
-        Some(id) => Requester::Member(id),
-        None if is_open(&call.info) => Requester::Anyone,
-        None => Requester::Administrator,
-    };
     let (head, incoming) = call.request.into_parts();
     let bytes = body::read(incoming).await?;
-    let value = members
-        .answer(asker, &head.method, &call.info.path, bytes)
-        .await?;
+    let value = members.answer(&head.method, &call.info.path, bytes).await?;
     Ok(Answer::new(200, value.to_string(), Accepted::default()).into_response(&head.headers, &call.query))
 }

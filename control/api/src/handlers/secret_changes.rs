@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use http::{HeaderValue, Response, header::CONTENT_TYPE};
+use http::Response;
 use serde_json::json;
 use skiff_protocol::ingress::secret_changes::{GROUP, RESOURCE, VERSION, bucket};
 use skiff_store::{Revision, Watch};
@@ -52,10 +52,7 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
     });
     let end = tokio::time::timeout(response::stream_lifetime(), app.stop.clone().cancelled_owned());
     let lines = stream::iter([first]).chain(changes).take_until(end);
-    let mut response = Response::new(Body::stream(lines));
-    let json = HeaderValue::from_static("application/json");
-    response.headers_mut().insert(CONTENT_TYPE, json);
-    Ok(response)
+    Ok(response::json_lines(lines))
 }
 
 /// Waits for changes. `skip` is the length of a key before its namespace. Returns `None` if the watch cannot

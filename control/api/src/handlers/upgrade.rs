@@ -11,7 +11,7 @@ use skiff_protocol::names::peer::UPGRADE_SUBJECT;
 use crate::{
     administration::UPGRADE_PATH,
     app::App,
-    dialer::{Holder, open_transfer, unreachable},
+    dialer::unreachable,
     members,
     request::{Call, below, body},
     response::{self, Body},
@@ -50,7 +50,7 @@ pub(super) async fn carry_out(app: &App, operation: &str, bytes: Bytes) -> Resul
     let administration = app.administration.clone().ok_or_else(Status::no_such_path)?;
     let operation = operation.to_owned();
     let done = tokio::task::spawn_blocking(move || administration.upgrade(&operation, &bytes)).await;
-    done.map_err(Status::internal)?.map_err(refusal)
+    done.map_err(Status::internal)?.map_err(Status::conflicting)
 }
 
 async fn ask_node(app: &App, user: &str, node: &str, operation: &str, bytes: Bytes) -> Result<Value, Status> {
@@ -58,9 +58,7 @@ async fn ask_node(app: &App, user: &str, node: &str, operation: &str, bytes: Byt
     let request = Request::post(format!("/{UPGRADE_SUBJECT}/{operation}")).body(Body::full(bytes));
     let request = request.map_err(|error| Status::bad_request(format!("invalid path: {error}")))?;
     let exchange = async {
-        let stream = app.dialer.node_for(node, &Holder::Transfers(user.into())).await?;
-        let sender = open_transfer(stream).await.map_err(|error| failed(&error))?;
-        let mut sender = sender.ok_or_else(Status::no_such_path)?;
+        let mut sender = app.dialer.transfer(node, user).await?;
         let response = sender
             .send_request(request)
             .await
@@ -70,15 +68,11 @@ async fn ask_node(app: &App, user: &str, node: &str, operation: &str, bytes: Byt
         let answer = skiff_schema::parse_json(&read.map_err(|error| failed(&error))?);
         match (code, answer.map_err(|error| failed(&error))?) {
             (StatusCode::OK, answer) => Ok(answer),
-            (StatusCode::CONFLICT, Value::String(reason)) => Err(refusal(reason)),
+            (StatusCode::CONFLICT, Value::String(reason)) => Err(Status::conflicting(reason)),
             (StatusCode::NOT_IMPLEMENTED, _) => Err(Status::no_such_path()),
             (_, answer) => Err(failed(&answer)),
         }
     };
     let answered = tokio::time::timeout(NODE_TIMEOUT, exchange).await;
     answered.map_err(|late| failed(&late))?
-}
-
-fn refusal(reason: String) -> Status {
-    Status::new(409, "Conflict", reason)
 }

@@ -16,7 +16,7 @@ use skiff_backup_repository::{
 use skiff_formats::json::text;
 use skiff_protocol::names::local_volume::NODE_LABEL;
 use skiff_protocol::volume::{AWAITS_CONFIRMATION, Origin, PLACEMENT, Placement, RESTORE_FROM, Settings};
-use skiff_store::{Entry, Range, key};
+use skiff_store::{Entry, key};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     task::spawn_blocking,
@@ -24,11 +24,11 @@ use tokio::{
 
 use crate::{
     app::App,
-    confirmation,
+    confirmation, earlier_releases, keyspace,
     request::{Call, RequestInfo, body},
     response::{self, Body},
     status::Status,
-    storage::authz,
+    storage::{authz, meta},
 };
 
 /// The most concurrent listings of one repository. This bounds their memory, and the threads that a hung
@@ -95,10 +95,8 @@ async fn access(
     if (request.is_backup || is_change) && confirmation::is_pending(app.registry.store()) {
         return Err(Status::denied(AWAITS_CONFIRMATION));
     }
-    // The node retries after a conflict, so the restore goes on once its agent is upgraded.
-    if placement.fill.is_some() && request.operation.is_none() && !request.checks_owner {
-        let message = format!("the agent of node {node} cannot tell whose a backup is; upgrade it");
-        return Err(Status::new(409, "Conflict", message));
+    if placement.fill.is_some() && request.operation.is_none() {
+        earlier_releases::require_owner_check(node, request.checks_owner)?;
     }
     let name = repository(&placement, &request).ok_or_else(|| {
         Status::denied(format!(
@@ -115,9 +113,7 @@ async fn access(
     );
     if let Some((granted, operation)) = request.operation {
         if granted != scope {
-            return Err(Status::new(
-                409,
-                "Conflict",
+            return Err(Status::conflicting(
                 "the volume's owner or backup repository has changed",
             ));
         }
@@ -137,9 +133,7 @@ async fn access(
         .await
         .map_err(Status::internal)?;
     let root = root.map_err(|error| unusable(&name, &error))?;
-    let restore_from = own_claim["metadata"]["annotations"][RESTORE_FROM]
-        .as_str()
-        .unwrap_or_default();
+    let restore_from = meta::annotation(&own_claim, RESTORE_FROM);
     let owner = owners(app, namespace)?.remove(namespace);
     let owner = owner.ok_or_else(|| Status::denied(format!("namespace {namespace} does not exist")))?;
     let setting = |key: &str| {
@@ -176,11 +170,7 @@ fn owners(app: &App, name: &str) -> Result<BTreeMap<String, Owner>, Status> {
     let cluster = app.registry.try_peek("", "namespaces", "", "kube-system")?;
     let cluster = cluster.ok_or_else(|| Status::unavailable("namespace kube-system does not exist yet"))?;
     let entries = if name.is_empty() {
-        let all = Range {
-            prefix: key::prefix("", "namespaces", None),
-            ..Range::default()
-        };
-        store.range(&all)?.entries
+        keyspace::entries(store, key::prefix("", "namespaces", None))?
     } else {
         Vec::from_iter(store.get(&key::object("", "namespaces", "", name)))
     };
@@ -212,13 +202,13 @@ fn assignment(volume: &Value, claim: &Value, node: &str, is_backup: bool) -> Opt
 
 /// Returns the repository of a request. Only an owner that reads its own claim's backups may choose one.
 fn repository(placement: &Placement, request: &AccessRequest) -> Option<String> {
-    let of_settings = placement.settings.backup_repository.as_ref();
+    let configured = placement.settings.backup_repository.as_ref();
     let name = match (
         placement.fill.as_ref().map(|fill| &fill.origin),
         &request.repository,
     ) {
-        (Some(Origin::Backup { repository, .. }), None) => repository.as_ref().or(of_settings),
-        (_, None) => of_settings,
+        (Some(Origin::Backup { repository, .. }), None) => repository.as_ref().or(configured),
+        (_, None) => configured,
         (None, Some(wanted)) if !request.is_backup => Some(wanted),
         (_, Some(_)) => return None,
     };
@@ -230,10 +220,7 @@ async fn usable_repositories(
     app: &App,
     namespace: &str,
 ) -> Result<Vec<(String, Option<Definition>)>, Status> {
-    let secrets = app
-        .registry
-        .any_version("", "secrets")
-        .ok_or_else(Status::no_such_path)?;
+    let secrets = app.registry.built_in("", "secrets")?;
     let mut found = Vec::new();
     for secret in app
         .registry
@@ -343,12 +330,12 @@ async fn list_one(
     owners: BTreeMap<String, Owner>,
 ) -> Result<Listing, Status> {
     // A namespace has one place in the repository's queue, however often it asks.
-    let turns = (
-        wait_for_turn(format!("{name}/{namespace}"), 1).await?,
-        wait_for_turn(name.clone(), LISTINGS_PER_REPOSITORY).await?,
+    let permits = (
+        acquire_permit(format!("{name}/{namespace}"), 1).await?,
+        acquire_permit(name.clone(), LISTINGS_PER_REPOSITORY).await?,
     );
     let listed = spawn_blocking(move || {
-        let _turns = turns;
+        let _permits = permits;
         let mut listing = Listing {
             owners,
             ..Listing::default()
@@ -359,7 +346,7 @@ async fn list_one(
     listed.await.map_err(Status::internal)
 }
 
-async fn wait_for_turn(queue: String, places: usize) -> Result<OwnedSemaphorePermit, Status> {
+async fn acquire_permit(queue: String, places: usize) -> Result<OwnedSemaphorePermit, Status> {
     static QUEUES: Mutex<BTreeMap<String, Arc<Semaphore>>> = Mutex::new(BTreeMap::new());
     QUEUES.lock().retain(|_, queue| Arc::strong_count(queue) > 1);
     let queue = Arc::clone(

@@ -16,8 +16,10 @@ use tokio_tungstenite::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    request::subprotocols,
     response::{Body, switching},
     status::Status,
+    tunnels::spawn_for_stream,
 };
 
 /// Clients have nothing to send but control frames.
@@ -51,12 +53,8 @@ impl Handshake {
             key.ok_or_else(|| Status::bad_request("the header Sec-WebSocket-Key is missing"))?
                 .as_bytes(),
         );
-        let offered = headers
-            .get_all(header::SEC_WEBSOCKET_PROTOCOL)
-            .iter()
-            .filter_map(|value| value.to_str().ok());
-        let mut offered = offered.flat_map(|names| names.split(','));
-        let protocol = offered.find_map(|name| protocols.iter().copied().find(|known| *known == name.trim()));
+        let mut offered = subprotocols::split(headers).1.into_iter();
+        let protocol = offered.find_map(|name| protocols.iter().copied().find(|known| *known == name));
         Ok(Some(Self {
             upgrade: hyper::upgrade::on(request),
             accept,
@@ -65,10 +63,6 @@ impl Handshake {
     }
 
     /// Answers 101, and sends the messages until they end, the client leaves or the server stops.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the other end of the connection sees the task die"
-    )]
     pub(super) fn send(
         self,
         messages: impl Stream<Item = Message> + Send + 'static,
@@ -84,7 +78,7 @@ impl Handshake {
             self.protocol
                 .map(|name| (header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(name))),
         );
-        tokio::spawn(stop.run_until_cancelled_owned(async move {
+        spawn_for_stream(stop.run_until_cancelled_owned(async move {
             // The upgrade fails only if the client has left.
             let Ok(upgraded) = self.upgrade.await else { return };
             let config = WebSocketConfig::default()

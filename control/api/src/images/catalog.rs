@@ -1,4 +1,4 @@
-//! The records of cluster images in the store. Earlier releases replicate and keep them without reading them.
+//! The records of cluster images in the store.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,9 +9,12 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use skiff_protocol::image::Blob;
-use skiff_store::{Compare, Entry, Error, Op, Range, Store, Txn};
+use skiff_store::{Entry, Error, Op, Store, Txn};
 
-use crate::status::Status;
+use crate::{
+    keyspace::{entries, unchanged_or_absent},
+    status::Status,
+};
 
 const PREFIX: &str = "/skiff-images/";
 const MAX_CONFLICTS: usize = 64;
@@ -110,22 +113,6 @@ fn parse<R: Record>(entry: &Entry) -> Result<R, Status> {
     serde_json::from_slice(&entry.value).map_err(corrupt)
 }
 
-/// Returns the entries below a prefix.
-pub(super) fn entries(store: &Store, prefix: impl Into<Bytes>) -> Result<Vec<Entry>, Status> {
-    Ok(store
-        .range(&Range {
-            prefix: prefix.into(),
-            ..Range::default()
-        })?
-        .entries)
-}
-
-/// Returns the rest of each key below a prefix.
-pub(super) fn names(store: &Store, prefix: Bytes) -> Result<Vec<String>, Status> {
-    let name = |entry: &Entry| String::from_utf8_lossy(&entry.key[prefix.len()..]).into_owned();
-    Ok(entries(store, prefix.clone())?.iter().map(name).collect())
-}
-
 /// Waits for a change of the catalog if there is no record below any of these prefixes.
 pub(super) async fn wait_for_any(store: &Store, prefixes: &[&str]) {
     // A failed watch costs the caller only a pass that finds nothing to do.
@@ -188,10 +175,7 @@ impl Edit<'_> {
     pub fn get<R: Record>(&mut self, name: &str) -> Result<Option<R>, Status> {
         let key = key::<R>(name);
         let entry = self.store.get(&key);
-        self.txn.compare.push(match &entry {
-            Some(entry) => Compare::At(key, entry.mod_revision),
-            None => Compare::Absent(key),
-        });
+        self.txn.compare.push(unchanged_or_absent(key, entry.as_ref()));
         entry.as_ref().map(parse).transpose()
     }
 
@@ -227,9 +211,7 @@ pub(super) async fn update<T>(
             Err(error) => return Err(error.into()),
         }
     }
-    Err(Status::new(
-        409,
-        "Conflict",
+    Err(Status::conflicting(
         "the image is being changed by others; try again",
     ))
 }

@@ -77,6 +77,7 @@ pub(super) async fn add(service: &ImageService, image: &Image) -> Option<String>
 }
 
 /// Repairs the copies while this member leads. Runs no timer in a cluster without images.
+#[tracing::instrument(name = "image_copies", skip_all)]
 pub(super) async fn maintain(service: &ImageService) {
     let store = service.storage.store();
     let at_risk = Gauge::<i64>::default();

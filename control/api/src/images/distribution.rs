@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering;
 use http::{HeaderValue, Method, Response, header, response::Builder};
 use http_body_util::{BodyExt as _, Limited};
 use serde_json::json;
-use skiff_protocol::image::{NODES_HEADER, OUTDATED_HEADER};
+use skiff_protocol::image::NODES_HEADER;
 
 use super::{
     ImageService,
     catalog::{self, Name},
     copies,
-    holders::{self, Link, MAX_TRIED},
+    holders::{Link, MAX_TRIED},
     push, remove,
     route::{self, Operation},
 };
@@ -47,8 +47,7 @@ pub(super) async fn answer(
             let (head, manifest) = call.request.into_parts();
             let manifest = body::read(manifest).await?;
             let image = push::put(service, &user, &name, manifest, body::media_type(&head.headers)).await?;
-            let created = created(&call.info.path, "/manifests/", &image.digest)
-                .header(OUTDATED_HEADER, holders::count_outdated(service)?);
+            let created = created(&call.info.path, "/manifests/", &image.digest);
             empty(created.header(NODES_HEADER, copies::available(service, &image).join(",")))
         }
         Operation::DeleteManifest(name) => {

@@ -8,18 +8,13 @@ use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use skiff_http::connection::SendRequest;
+use skiff_objects::{Conditions as _, NodeFacts as _};
 use skiff_protocol::image::TENANT_HEADER;
 use skiff_store::key;
 use tokio::time::{Instant, timeout};
 
-use super::{ImageService, catalog, push::sha256};
-use crate::{
-    dialer::{Holder, open_transfer, unreachable},
-    earlier_releases::lacks_cluster_images,
-    response::Body,
-    status::Status,
-    storage::meta::{self, has_condition},
-};
+use super::{ImageService, push::sha256};
+use crate::{dialer::unreachable, response::Body, status::Status, storage::meta};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of the requests that move no blob. A node whose disk hangs still accepts streams.
@@ -65,7 +60,7 @@ pub(super) fn is_ready(service: &ImageService, node: &str) -> bool {
     service
         .storage
         .peek("", "nodes", "", node)
-        .is_some_and(|node| has_condition(&node, "Ready", "True"))
+        .is_some_and(|node| node.is_ready())
 }
 
 /// Whether a node is deleted or silent. A node that is not ready yet is not lost, because it may already
@@ -74,36 +69,28 @@ pub(super) fn is_lost(service: &ImageService, node: &str) -> bool {
     service
         .storage
         .peek("", "nodes", "", node)
-        .is_none_or(|node| has_condition(&node, "Ready", "Unknown"))
+        .is_none_or(|node| node.has_condition("Ready", "Unknown"))
 }
 
 pub(super) fn node_count(service: &ImageService) -> usize {
     service.storage.store().count(&key::prefix("", "nodes", None))
 }
 
-pub(super) fn nodes(service: &ImageService) -> Result<impl Iterator<Item = Arc<Value>>, Status> {
-    let entries = catalog::entries(service.storage.store(), key::prefix("", "nodes", None))?;
+pub(super) fn nodes(service: &ImageService) -> Result<Vec<Arc<Value>>, Status> {
     // An unreadable Node is not known to be ready, so it gets no work. Its copies stay recorded.
-    Ok(entries
-        .into_iter()
-        .filter_map(|entry| service.storage.parse(&entry).ok()))
-}
-
-pub(super) fn count_outdated(service: &ImageService) -> Result<usize, Status> {
-    Ok(nodes(service)?.filter(|node| lacks_cluster_images(node)).count())
+    service.storage.all(service.storage.built_in("", "nodes")?, "")
 }
 
 /// Returns the ready nodes, best first. The order is stable, so that an image lands where its base layers
 /// are.
 pub(super) fn candidates(service: &ImageService) -> Result<Vec<String>, Status> {
-    let mut nodes: Vec<_> = nodes(service)?
-        .filter(|node| has_condition(node, "Ready", "True") && !lacks_cluster_images(node))
-        .collect();
+    let mut nodes = nodes(service)?;
+    nodes.retain(|node| node.is_ready());
     nodes.sort_by_cached_key(|node| {
         (
             service.unreachable.contains(meta::name(node)),
-            has_condition(node, "DiskPressure", "True"),
-            node["spec"]["unschedulable"] == true,
+            node.has_condition("DiskPressure", "True"),
+            node.is_cordoned(),
             meta::text(node, "metadata.creationTimestamp").to_owned(),
         )
     });
@@ -122,17 +109,7 @@ pub(super) struct Link<'a> {
 impl<'a> Link<'a> {
     /// Connects within the share of `user`, which is empty for the server's own work.
     pub async fn open(service: &'a ImageService, node: &str, user: &str) -> Result<Self, Status> {
-        let connect = async {
-            let stream = service
-                .dialer
-                .node_for(node, &Holder::Transfers(user.into()))
-                .await?;
-            open_transfer(stream)
-                .await
-                .map_err(|error| failed(node, &error))?
-                .ok_or_else(|| failed(node, &"it runs an earlier release"))
-        };
-        let sender = timeout(CONNECT_TIMEOUT, connect)
+        let sender = timeout(CONNECT_TIMEOUT, service.dialer.transfer(node, user))
             .await
             .unwrap_or_else(|late| Err(failed(node, &late)));
         let has_failed = sender.as_ref().is_err_and(|status| status.code != 429);
@@ -157,7 +134,7 @@ impl<'a> Link<'a> {
                 }
             }
             if failure.is_none() || Instant::now() >= deadline {
-                let reason = failure.unwrap_or_else(|| "none of this release is ready".into());
+                let reason = failure.unwrap_or_else(|| "none is ready".into());
                 return Err(Status::unavailable(format!("no node can hold images: {reason}")));
             }
             tokio::time::sleep(RETRY_DELAY).await;

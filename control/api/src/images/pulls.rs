@@ -18,7 +18,7 @@ use super::{
     catalog::{self, Edit, Record},
     holders, witnesses,
 };
-use crate::status::Status;
+use crate::{keyspace, status::Status};
 
 /// The most records of each kind.
 const MAX_RECORDS: usize = 4096;
@@ -109,7 +109,7 @@ pub(super) async fn report(service: &ImageService, node: &str, report: &PullRepo
     };
     catalog::update(store, note_pull).await?;
     // A pull without a grant came from peers, and says nothing about the registry's tag.
-    let Some(digest) = digests.first().filter(|_| access.granted.is_some()) else {
+    let (Some(digest), Some(_)) = (digests.first(), &access.granted) else {
         return Ok(());
     };
     if name.contains('@') || digest_of(store, name)?.as_ref() == Some(*digest) {
@@ -236,7 +236,7 @@ fn make_room<R: Record>(store: &Store, edit: &mut Edit) -> Result<(), Status> {
     if store.count(R::PREFIX.as_bytes()) < retention::capacity(MAX_RECORDS) {
         return Ok(());
     }
-    let mut entries = catalog::entries(store, R::PREFIX)?;
+    let mut entries = keyspace::entries(store, R::PREFIX)?;
     entries.sort_by_key(|entry| entry.mod_revision);
     let owned = entries.iter().map(|entry| {
         // An unreadable record is of no use to any pull. It counts for no namespace, so it displaces no

@@ -82,9 +82,7 @@ pub(super) async fn put(
             return Ok(image);
         }
     }
-    Err(Status::new(
-        409,
-        "Conflict",
+    Err(Status::conflicting(
         "the image was removed during the push; push it again",
     ))
 }

@@ -14,7 +14,7 @@ use super::{
     holders::{self, PARALLEL_NODES},
     tombstones, usage,
 };
-use crate::status::Status;
+use crate::{keyspace, status::Status};
 
 const PRUNE_TIMEOUT: Duration = Duration::from_secs(240);
 
@@ -108,7 +108,7 @@ pub(super) async fn reclaim(
         tracing::info!(node, ids = ?deleted, "deleted unused images to free a node's disk");
     }
     // The trash also has the images that an earlier request or another node has had deleted.
-    let mut trash = catalog::names(store, Trash::PREFIX.into())?;
+    let mut trash = keyspace::names(store, Trash::PREFIX.into())?;
     trash.retain(|pin| pins.contains(pin));
     Ok(trash)
 }

@@ -9,7 +9,7 @@ use super::{
     catalog::{self, Record},
     holders,
 };
-use crate::status::Status;
+use crate::{keyspace, status::Status};
 
 /// The most nodes that are recorded for a blob. Later nodes cost no write.
 const MAX_NODES: usize = 31;
@@ -65,7 +65,7 @@ pub(super) async fn enlist(
     catalog::update(store, |edit| {
         let known = edit.get::<Sources>(blob)?;
         if known.is_none() && store.count(Sources::PREFIX.as_bytes()) >= limit {
-            let mut entries = catalog::entries(store, Sources::PREFIX)?;
+            let mut entries = keyspace::entries(store, Sources::PREFIX)?;
             entries.sort_by_key(|entry| entry.mod_revision);
             for oldest in entries.iter().take(limit / 16) {
                 edit.delete::<Sources>(&String::from_utf8_lossy(&oldest.key[Sources::PREFIX.len()..]));

@@ -15,7 +15,7 @@ use super::{
     catalog::{self, Name, Record as _},
     holders::{self, PARALLEL_NODES},
 };
-use crate::status::Status;
+use crate::{keyspace, status::Status};
 
 /// The least time that a record stays. It covers the machines that cannot be asked, because their Nodes were
 /// deleted, and that come back.
@@ -26,6 +26,7 @@ const INTERVAL: Duration = Duration::from_secs(3600);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Expires records while this member leads. Runs no timer in a cluster without names.
+#[tracing::instrument(name = "image_tombstones", skip_all)]
 pub(super) async fn keep_expiring(service: &ImageService) {
     let store = service.storage.store();
     let mut delay = FIRST_DELAY;
@@ -50,7 +51,7 @@ pub(super) async fn expire(service: &ImageService) -> Result<(), Status> {
         return Ok(());
     }
     // The keys are listed, so that a Node which cannot be read counts too.
-    let nodes = catalog::names(store, key::prefix("", "nodes", Some("")))?;
+    let nodes = keyspace::names(store, key::prefix("", "nodes", Some("")))?;
     if let Some(node) = nodes.iter().find(|node| !holders::is_ready(service, node)) {
         debug!(node, "the records of removed image tags wait for a node");
         return Ok(());
@@ -63,7 +64,6 @@ pub(super) async fn expire(service: &ImageService) -> Result<(), Status> {
     while let Some(answer) = answers.next().await {
         match answer {
             Ok(kept) => due.retain(|(name, _)| !kept.contains(name)),
-            // A node of release 0.4.0 or earlier refuses the request.
             Err(error) => {
                 debug!(%error, "the records of removed image tags wait for a node");
                 return Ok(());

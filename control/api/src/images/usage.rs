@@ -15,7 +15,7 @@ use super::{
     catalog::{self, Image, Name},
     copies,
 };
-use crate::status::Status;
+use crate::{keyspace, status::Status};
 
 /// How long a holder may take to confirm its copies. The node that asks may be waiting to evict a pod.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(4);
@@ -37,7 +37,7 @@ const USERS: [(&str, &str); 10] = [
 /// create pods later.
 fn user_prefixes(store: &Store) -> Result<Vec<Bytes>, Status> {
     let definitions = key::prefix("apiextensions.k8s.io", "customresourcedefinitions", Some(""));
-    let stored = catalog::names(store, definitions)?;
+    let stored = keyspace::names(store, definitions)?;
     // The name of a definition is `PLURAL.GROUP`.
     let names = stored.iter().filter_map(|name| name.split_once('.'));
     let kinds = USERS
@@ -57,7 +57,7 @@ async fn named<'a>(store: &Store, mut wanted: BTreeSet<&'a str>) -> Result<BTree
             break;
         }
         // The stored bytes are searched, so an object that does not parse keeps its images too.
-        for entry in catalog::entries(store, kind)? {
+        for entry in keyspace::entries(store, kind)? {
             for start in prefix.find_iter(&entry.value) {
                 let digest = entry
                     .value

@@ -7,6 +7,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use futures::future::join_all;
 use http::Method;
 use serde_json::Value;
+use skiff_objects::{Conditions as _, PodFacts as _, containers};
 use skiff_protocol::{
     image::{PullReport, ResolvedTag, TagQuery, is_digest},
     names::node::{CONTROL_PLANE, SERVER},
@@ -18,11 +19,7 @@ use super::{
     ImageService,
     holders::{self, Link},
 };
-use crate::{
-    response::Body,
-    status::Status,
-    storage::meta::{self, has_condition},
-};
+use crate::{response::Body, status::Status, storage::meta};
 
 /// The number of witnesses that are asked.
 const WITNESSES: usize = 2;
@@ -56,7 +53,7 @@ fn choose(reporter: &str, mut nodes: Vec<Arc<Value>>, members: &Members) -> Witn
     {
         return Witnesses::Reporter;
     }
-    nodes.retain(|node| meta::name(node) != reporter && has_condition(node, "Ready", "True"));
+    nodes.retain(|node| meta::name(node) != reporter && node.is_ready());
     nodes.sort_by_cached_key(|node| meta::text(node, "metadata.creationTimestamp").to_owned());
     let (trusted, workers): (Vec<_>, Vec<_>) = nodes
         .into_iter()
@@ -78,13 +75,12 @@ pub(super) fn pod_of(service: &ImageService, node: &str, report: &PullReport) ->
     let pod = service.storage.peek("", "pods", &report.namespace, &report.pod);
     let is_fit = |pod: &Arc<Value>| {
         let spec = &pod["spec"];
-        let fields = ["containers", "initContainers", "ephemeralContainers"];
-        let containers = fields.into_iter().flat_map(|field| list(spec, field));
+        let containers = containers::LISTS.into_iter().flat_map(|field| list(spec, field));
         let volumes = list(spec, "volumes").iter();
         let mut images = containers
             .map(|container| &container["image"])
             .chain(volumes.map(|volume| &volume["image"]["reference"]));
-        spec["nodeName"] == node && images.any(|image| *image == report.image)
+        pod.node_name() == node && images.any(|image| *image == report.image)
     };
     pod.filter(is_fit)
         .ok_or_else(|| Status::denied("the node has no such pod with this image"))
@@ -104,7 +100,7 @@ pub(super) async fn confirm(
         logins,
     };
     let members = service.storage.store().members().borrow().clone();
-    match choose(node, holders::nodes(service)?.collect(), &members) {
+    match choose(node, holders::nodes(service)?, &members) {
         Witnesses::Reporter => Ok(Some(digest.to_owned())),
         Witnesses::BesideServers(witnesses) => {
             let query = query(logins(service, pod));

@@ -17,7 +17,7 @@ use tokio::{
     sync::{Semaphore, oneshot},
 };
 
-use crate::connection::anonymous::Meter;
+use crate::{connection::anonymous::Meter, tunnels::spawn_for_stream};
 
 /// The most bytes of one turn.
 const TURN_BYTES: usize = 16 << 10;
@@ -46,13 +46,9 @@ impl MeteredStream {
 }
 
 /// Queues for a turn. A separate task holds it, because a connection may stop reading at any time.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the other end of the connection sees the task die"
-)]
 fn queue_for_turn() -> oneshot::Receiver<()> {
     let (begin, begun) = oneshot::channel();
-    tokio::spawn(async move {
+    spawn_for_stream(async move {
         let _turn = TURNS.acquire().await;
         if begin.send(()).is_ok() {
             tokio::task::yield_now().await;

@@ -30,12 +30,12 @@ use node_socket::NodeSocket;
 
 use crate::{
     app::App,
-    budget::strangers::{HTTP1_BUFFER, HTTP2_WINDOW},
+    budget::unauthenticated::{HTTP1_BUFFER, HTTP2_WINDOW},
     connection::{
         anonymous::{AnonymousConnections, Slot},
         backlog::Backlogs,
         shards,
-        timeouts::{Activity, Hold},
+        timeouts::{Activity, RequestGuard},
     },
     filters::{self, Peer},
     handlers::stream::leader::{Client, RelayedConnection},
@@ -137,7 +137,7 @@ async fn connection(
         }
     };
     let certificate = tls.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    let mut remote = Peer::of(certificate, peer);
+    let mut remote = Peer::new(certificate, peer);
     remote.relay_as = Some(Client {
         address: peer.ip(),
         certificate: certificate.map(|der| der.clone().into_owned()),
@@ -191,7 +191,7 @@ fn register_here(stream: &mut TcpStream) -> io::Result<()> {
 
 /// Serves a client that another member relays, for as long as the relaying server is a member.
 fn serve_relayed(RelayedConnection(client, upgraded): RelayedConnection, member: Arc<Peer>, app: &Arc<App>) {
-    let remote = Arc::new(Peer::of(
+    let remote = Arc::new(Peer::new(
         client.certificate.as_ref(),
         SocketAddr::new(client.address, 0),
     ));
@@ -230,7 +230,7 @@ async fn serve(stream: BoxStream, remote: Arc<Peer>, slot: Option<Slot>, app: Ar
         let app = app.clone();
         let remote = remote.clone();
         let responses = responses.clone();
-        let mut hold = Hold::new(requests.clone());
+        let mut guard = RequestGuard::new(requests.clone());
         let meter = meter.as_ref().filter(|meter| meter.is_anonymous()).cloned();
         async move {
             if let Some(meter) = &meter {
@@ -238,7 +238,7 @@ async fn serve(stream: BoxStream, remote: Arc<Peer>, slot: Option<Slot>, app: Ar
             }
             // The future is boxed, or its memory would stay with the connection, which a watch keeps open for
             // hours.
-            let mut answer = Box::pin(filters::handle(app.clone(), request, &remote, &mut hold)).await;
+            let mut answer = Box::pin(filters::handle(app.clone(), request, &remote, &mut guard)).await;
             if answer.status() == http::StatusCode::SWITCHING_PROTOCOLS {
                 remote.is_upgraded.store(true, Ordering::Relaxed);
             }
@@ -248,7 +248,7 @@ async fn serve(stream: BoxStream, remote: Arc<Peer>, slot: Option<Slot>, app: Ar
             if let Some(meter) = &meter {
                 meter.count_unsent(answer.body_mut());
             }
-            Ok::<_, std::convert::Infallible>(responses.send(answer, hold))
+            Ok::<_, std::convert::Infallible>(responses.send(answer, guard))
         }
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());

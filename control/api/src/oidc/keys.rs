@@ -2,7 +2,7 @@
 //!
 //! One task makes all requests to the issuer. Only a token with an unknown key waits for it, so an issuer
 //! that is down delays no other request. Such a token keeps only its text, and its request is charged to
-//! [`Strangers`](crate::budget::strangers::Strangers).
+//! [`UnauthenticatedBudget`](crate::budget::unauthenticated::UnauthenticatedBudget).
 
 use std::{
     sync::{
@@ -84,9 +84,9 @@ struct FetchState {
     error: Option<String>,
 }
 
-/// The verdict on a token by the keys that were known when it arrived.
+/// The result of verifying a token with the keys that were known when it arrived.
 pub(super) struct Attempt {
-    verdict: Result<User, OidcError>,
+    result: Result<User, OidcError>,
     /// The number of the first fetch that begins after the token's arrival.
     next: u64,
     fetched: watch::Receiver<FetchState>,
@@ -117,7 +117,7 @@ impl IssuerKeys {
             // A fetch that is under way may have been answered before the key was published.
             next: self.begun.load(Ordering::SeqCst) + 1,
             fetched: self.fetched.subscribe(),
-            verdict: self.verify(authenticator, token),
+            result: self.verify(authenticator, token),
         }
     }
 
@@ -135,15 +135,15 @@ impl IssuerKeys {
         token: &[u8],
     ) -> Option<Result<User, VerifyError>> {
         let Attempt {
-            mut verdict,
+            mut result,
             next,
             mut fetched,
         } = attempt;
         let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
-        if verdict == Err(OidcError::UnknownKey) {
+        if result == Err(OidcError::UnknownKey) {
             self.wanted.notify_one();
         }
-        while verdict == Err(OidcError::UnknownKey) {
+        while result == Err(OidcError::UnknownKey) {
             if tokio::time::timeout_at(deadline, fetched.changed())
                 .await
                 .is_err()
@@ -151,12 +151,12 @@ impl IssuerKeys {
                 return Some(Err(VerifyError::Timeout));
             }
             let is_last = fetched.borrow().count >= next;
-            verdict = self.verify(authenticator, &UnverifiedToken::parse(token)?);
+            result = self.verify(authenticator, &UnverifiedToken::parse(token)?);
             if is_last {
                 break;
             }
         }
-        Some(verdict.map_err(|error| match (error, &fetched.borrow().error) {
+        Some(result.map_err(|error| match (error, &fetched.borrow().error) {
             (OidcError::UnknownKey, Some(cause)) => VerifyError::NoKeys(cause.clone()),
             (error, _) => VerifyError::Invalid(error),
         }))

@@ -256,7 +256,10 @@ fn container(container: &Value) -> Value {
     let ports: Value = named
         .map(|port| pick(port, &["name", "containerPort", "protocol"]))
         .collect();
-    json!({"name": container["name"], "ports": ports})
+    // The restart policy tells a sidecar, whose ports count, from another init container.
+    let mut shown = pick(container, &["name", "restartPolicy"]);
+    shown["ports"] = ports;
+    shown
 }
 
 fn pick(object: &Value, fields: &[&str]) -> Value {
@@ -269,6 +272,18 @@ fn pick(object: &Value, fields: &[&str]) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pod_keeps_the_named_ports_of_its_sidecars() {
+        use skiff_objects::PodFacts as _;
+
+        let port = |name| json!({"name": name, "containerPort": 80});
+        let shown = pod(&json!({"spec": {"initContainers": [
+            {"name": "sidecar", "restartPolicy": "Always", "ports": [port("kept")]},
+            {"name": "setup", "ports": [port("gone")]},
+        ]}}));
+        assert_eq!(Vec::from_iter(shown.pod_ports()), [&port("kept")]);
+    }
 
     #[test]
     fn a_service_loses_only_the_bookkeeping_of_its_writers() {

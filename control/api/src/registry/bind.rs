@@ -1,6 +1,7 @@
 //! Binding of pods to nodes, one or many in one log entry.
 
 use serde_json::{Value, json};
+use skiff_objects::PodFacts as _;
 use skiff_resources::Part;
 use skiff_store::{Compare, Op, Txn};
 
@@ -22,11 +23,7 @@ pub struct Binding {
 
 impl Binding {
     fn target<'a>(&'a self, pods: &'a skiff_resources::Resource) -> Target<'a> {
-        Target {
-            resource: pods,
-            namespace: &self.namespace,
-            name: &self.name,
-        }
+        Target::new(pods, &self.namespace, &self.name)
     }
 }
 
@@ -34,10 +31,6 @@ impl Binding {
 const BATCH: usize = 128;
 
 impl Registry {
-    fn pods(&self) -> Result<&'static skiff_resources::Resource, Status> {
-        self.resource("", "v1", "pods").ok_or_else(Status::no_such_path)
-    }
-
     /// Passes a Binding through webhooks and policies, which may choose another node.
     async fn admit_binding(
         &self,
@@ -45,7 +38,7 @@ impl Registry {
         binding: &Binding,
         mut object: Value,
     ) -> Result<(Binding, Value, RequestContext), Status> {
-        let target = binding.target(self.pods()?);
+        let target = binding.target(self.built_in("", "pods")?);
         let ctx = self
             .admit_payload(ctx, &target, (Operation::Create, "binding"), &mut object, None)
             .await?;
@@ -65,28 +58,21 @@ impl Registry {
     /// # Errors
     /// 404, 409 when the pod is bound or being deleted.
     pub async fn bind(&self, ctx: &RequestContext, binding: &Binding, object: &Value) -> Result<(), Status> {
-        let target = binding.target(self.pods()?);
+        let target = binding.target(self.built_in("", "pods")?);
         let (binding, object, ctx) = &self.admit_binding(ctx, binding, object.clone()).await?;
-        self.modify(
-            ctx,
-            &target,
-            Part::Other("binding"),
-            Tracking::Done,
-            &Preconditions {
-                uid: None,
-                resource_version: object["metadata"]["resourceVersion"]
-                    .as_str()
-                    .filter(|version| !version.is_empty())
-                    .map(str::to_owned),
-            },
-            |old| {
-                let mut pod = bound(&target, Value::clone(old), binding)?;
-                for field in ["annotations", "labels"] {
-                    copy_metadata(object, &mut pod, field);
-                }
-                Ok(pod)
-            },
-        )
+        let version = meta::text(object, "metadata.resourceVersion");
+        let preconditions = Preconditions {
+            uid: None,
+            resource_version: (!version.is_empty()).then(|| version.to_owned()),
+        };
+        self.modify(ctx, &target, Part::Other("binding"), Tracking::Done, |old| {
+            preconditions.check(&target, old)?;
+            let mut pod = bound(&target, Value::clone(old), binding)?;
+            for field in ["annotations", "labels"] {
+                copy_metadata(object, &mut pod, field);
+            }
+            Ok(pod)
+        })
         .await?;
         Ok(())
     }
@@ -95,7 +81,7 @@ impl Registry {
     /// that admission gives a Binding are copied to its pod.
     pub async fn bind_many(&self, ctx: &RequestContext, bindings: &[Binding]) -> Vec<Result<(), Status>> {
         let mut results: Vec<Option<Result<(), Status>>> = vec![None; bindings.len()];
-        let resource = match self.pods() {
+        let resource = match self.built_in("", "pods") {
             Ok(resource) => resource,
             Err(status) => return vec![Err(status); bindings.len()],
         };
@@ -109,8 +95,8 @@ impl Registry {
         let mut bindings = bindings.to_vec();
         let mut open = Vec::new();
         let mut objects = vec![Value::Null; bindings.len()];
-        for (index, verdict) in futures::future::join_all(admitted).await.into_iter().enumerate() {
-            match verdict {
+        for (index, admission) in futures::future::join_all(admitted).await.into_iter().enumerate() {
+            match admission {
                 Ok((binding, object, _)) => {
                     objects[index] = object;
                     bindings[index] = binding;
@@ -170,10 +156,7 @@ impl Registry {
         object: &Value,
     ) -> Result<(Compare, Op), Status> {
         let key = target.key();
-        let entry = self
-            .store()
-            .get(&key)
-            .ok_or_else(|| Status::not_found(target.resource, target.name))?;
+        let entry = self.entry(target)?;
         let value = self
             .codec()
             .amend(target.resource, &entry, BOUND_FIELDS, |mut pod| {
@@ -215,7 +198,7 @@ fn bound(target: &Target<'_>, mut pod: Value, binding: &Binding) -> Result<Value
             target.name
         )));
     }
-    let node = meta::text(&pod, "spec.nodeName");
+    let node = pod.node_name();
     if !node.is_empty() {
         return Err(refused(format!(
             "pod {} is already assigned to node \"{node}\"",
@@ -229,21 +212,7 @@ fn bound(target: &Target<'_>, mut pod: Value, binding: &Binding) -> Result<Value
         )));
     }
     pod["spec"]["nodeName"] = json!(binding.node);
-    let scheduled = json!({
-        "type": "PodScheduled",
-        "status": "True",
-        "lastProbeTime": null,
-        "lastTransitionTime": meta::rfc3339(meta::now()),
-    });
-    let status = meta::child(&mut pod, "status");
-    status.remove("nominatedNodeName");
-    let conditions = status.entry("conditions").or_insert_with(|| json!([]));
-    if !conditions.is_array() {
-        *conditions = json!([]);
-    }
-    if let Some(conditions) = conditions.as_array_mut() {
-        conditions.retain(|c| c["type"] != "PodScheduled");
-        conditions.push(scheduled);
-    }
+    meta::child(&mut pod, "status").remove("nominatedNodeName");
+    meta::set_pod_condition(&mut pod, json!({"type": "PodScheduled", "status": "True"}));
     Ok(pod)
 }

@@ -8,24 +8,16 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use skiff_auth::User;
 use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 use skiff_resources::Part;
-use skiff_store::{Compare, Op, Txn};
+use skiff_store::Op;
 use skiff_support::Backoff;
 
 use super::{Registry, RequestContext, Target, meta};
-use crate::{AUTHORITIES, status::Status};
+use crate::{AUTHORITIES, keyspace, status::Status};
 
 const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
-
-pub(crate) fn context() -> RequestContext {
-    RequestContext::internal(
-        User::authenticated("system:apiserver", &["system:masters"]),
-        "kube-apiserver",
-    )
-}
 
 /// Creates missing objects and reconciles roles. Retries until it succeeds, which can take a while at a start
 /// without quorum.
@@ -82,13 +74,12 @@ pub(super) async fn ensure(registry: &Registry, object: Value) -> Result<(), Sta
     };
     let namespace = meta::namespace(&object).to_owned();
     let name = meta::name(&object).to_owned();
-    let target = Target {
-        resource,
-        namespace: &namespace,
-        name: &name,
-    };
+    let target = Target::new(resource, &namespace, &name);
     let Some(entry) = registry.store().get(&target.key()) else {
-        return match registry.create(&context(), resource, &namespace, object).await {
+        return match registry
+            .create(&RequestContext::server(), resource, &namespace, object)
+            .await
+        {
             Err(status) if status.reason == "AlreadyExists" => Ok(()),
             other => other.map(|_| ()),
         };
@@ -130,7 +121,10 @@ pub(super) async fn ensure(registry: &Registry, object: Value) -> Result<(), Sta
     if !object["aggregationRule"].is_null() {
         new["aggregationRule"] = object["aggregationRule"].clone();
     }
-    match registry.update(&context(), &target, Part::Main, new).await {
+    match registry
+        .update(&RequestContext::server(), &target, Part::Main, new)
+        .await
+    {
         // The other writer may have left the retired rules in place, so their removal is repeated.
         Err(status) if status.code == 409 && !has_retired => Ok(()),
         other => other.map(|_| ()),
@@ -216,11 +210,7 @@ impl Registry {
                 continue;
             };
             let name = meta::name(&object).to_owned();
-            let target = Target {
-                resource,
-                namespace: "default",
-                name: &name,
-            };
+            let target = Target::new(resource, "default", &name);
             wanted.insert(target.key());
             put(self, &target, object).await?;
         }
@@ -229,9 +219,7 @@ impl Registry {
 
     /// Deletes the slices of servers on ports that no server has any more.
     async fn delete_other_slices(&self, wanted: &BTreeSet<bytes::Bytes>) -> Result<(), Status> {
-        let Some(slices) = self.resource("discovery.k8s.io", "v1", "endpointslices") else {
-            return Ok(());
-        };
+        let slices = self.built_in("discovery.k8s.io", "endpointslices")?;
         let page = self.scan(super::key(slices, "default", "kubernetes"))?;
         for entry in page.entries.iter().filter(|entry| !wanted.contains(&entry.key)) {
             // An unreadable slice stays, because it may not be the servers'.
@@ -239,11 +227,12 @@ impl Registry {
             if live["metadata"]["labels"][SERVICE_NAME] != "kubernetes" {
                 continue;
             }
-            let txn = Txn {
-                compare: vec![Compare::At(entry.key.clone(), entry.mod_revision)],
-                ops: vec![Op::Delete(entry.key.clone(), None)],
-            };
-            self.store().commit(txn).await?;
+            keyspace::commit(
+                self.store(),
+                Some(keyspace::unchanged(entry)),
+                Op::Delete(entry.key.clone(), None),
+            )
+            .await?;
         }
         Ok(())
     }
@@ -255,10 +244,7 @@ async fn put(registry: &Registry, target: &Target<'_>, mut object: Value) -> Res
     let key = target.key();
     let live = registry.store().get(&key);
     target.resource.strategy.default(&mut object);
-    let compare = match &live {
-        Some(entry) => Compare::At(key.clone(), entry.mod_revision),
-        None => Compare::Absent(key.clone()),
-    };
+    let compare = keyspace::unchanged_or_absent(key.clone(), live.as_ref());
     // An unreadable one is replaced: all of it is derived from the list of members.
     match live.and_then(|entry| registry.parse(&entry).ok()) {
         Some(live) => {
@@ -282,12 +268,7 @@ async fn put(registry: &Registry, target: &Target<'_>, mut object: Value) -> Res
         }
     }
     let value = registry.codec().encode(target.resource, &key, &object)?;
-    let txn = Txn {
-        compare: vec![compare],
-        ops: vec![Op::Put(key, value)],
-    };
-    registry.store().commit(txn).await?;
-    Ok(())
+    Ok(keyspace::commit(registry.store(), Some(compare), Op::Put(key, value)).await?)
 }
 
 fn has_same_content(a: &Value, b: &Value) -> bool {

@@ -13,7 +13,7 @@ use skiff_resources::{
     value::list,
 };
 
-use super::{DeleteOptions, Registry, Target, bootstrap, default_class, kind_objects, meta};
+use super::{DeleteOptions, Registry, RequestContext, Target, bootstrap, default_class, kind_objects, meta};
 use crate::{Component, DualRange, status::Status};
 
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -51,8 +51,8 @@ pub(crate) async fn create_missing(registry: &Registry, disabled: &[Component], 
         let creates = objects
             .into_iter()
             .map(|object| bootstrap::ensure(registry, object));
-        let (mut results, of_kind) = futures::join!(join_all(creates), kind_objects::ensure(registry));
-        results.push(of_kind);
+        let (mut results, kind_result) = futures::join!(join_all(creates), kind_objects::ensure(registry));
+        results.push(kind_result);
         results.push(mark_range_ready(registry).await);
         if !has_ingress {
             results.push(remove_ingress_class(registry).await);
@@ -91,7 +91,7 @@ fn missing_ingress_class(registry: &Registry) -> Option<Value> {
     {
         return None;
     }
-    let ingresses = registry.all_or_error(registry.any_version(NETWORKING, "ingresses")?, "");
+    let ingresses = registry.all_or_error(registry.built_in(NETWORKING, "ingresses").ok()?, "");
     // An unreadable Ingress may name no class.
     let is_default =
         ingresses.is_ok_and(|all| all.iter().all(|object| ingress::class_name(object).is_some()));
@@ -113,21 +113,20 @@ async fn mark_aliases(
     let is_marked = |class: &Value| {
         class_alias::is_on(class["metadata"]["annotations"][class_alias::ANNOTATION].as_str())
     };
-    let live = registry
-        .peek(group, plural, "", name)
-        .filter(|live| is_marked(live) != is_on);
-    let (Some(live), Some(resource)) = (live, registry.any_version(group, plural)) else {
+    let live = registry.peek(group, plural, "", name);
+    let Some(live) = live.filter(|live| is_marked(live) != is_on) else {
         return Ok(());
     };
     let mut new = (*live).clone();
     new["metadata"]["annotations"][class_alias::ANNOTATION] = is_on.to_string().into();
-    let target = Target {
-        resource,
-        namespace: "",
-        name,
-    };
+    let target = Target::new(registry.built_in(group, plural)?, "", name);
+    update(registry, &target, Part::Main, new).await
+}
+
+/// Updates an object. A concurrent writer wins.
+async fn update(registry: &Registry, target: &Target<'_>, part: Part, new: Value) -> Result<(), Status> {
     match registry
-        .update(&bootstrap::context(), &target, Part::Main, new)
+        .update(&RequestContext::server(), target, part, new)
         .await
     {
         Err(status) if status.code != 409 => Err(status),
@@ -140,17 +139,12 @@ async fn remove_ingress_class(registry: &Registry) -> Result<(), Status> {
     let plural = "ingressclasses";
     let name = ingress::BUILT_IN_CLASS;
     let live = registry.peek(NETWORKING, plural, "", name);
-    let live = live.filter(|live| live["spec"]["controller"] == ingress::BUILT_IN_CONTROLLER);
-    let Some(resource) = live.and(registry.any_version(NETWORKING, plural)) else {
+    if live.is_none_or(|live| live["spec"]["controller"] != ingress::BUILT_IN_CONTROLLER) {
         return Ok(());
-    };
-    let target = Target {
-        resource,
-        namespace: "",
-        name,
-    };
+    }
+    let target = Target::new(registry.built_in(NETWORKING, plural)?, "", name);
     match registry
-        .delete(&bootstrap::context(), &target, &DeleteOptions::default())
+        .delete(&RequestContext::server(), &target, &DeleteOptions::default())
         .await
     {
         Err(status) if status.code != 404 => Err(status),
@@ -166,28 +160,15 @@ fn service_cidr(ranges: DualRange) -> Value {
 }
 
 async fn mark_range_ready(registry: &Registry) -> Result<(), Status> {
-    let group = NETWORKING;
-    let plural = "servicecidrs";
-    let live = registry.peek(group, plural, "", DEFAULT_RANGE);
-    let live = live.filter(|live| list(live, "status.conditions").is_empty());
-    let (Some(live), Some(resource)) = (live, registry.any_version(group, plural)) else {
+    let live = registry.peek(NETWORKING, "servicecidrs", "", DEFAULT_RANGE);
+    let Some(live) = live.filter(|live| list(live, "status.conditions").is_empty()) else {
         return Ok(());
     };
     let mut new = (*live).clone();
     new["status"] = json!({"conditions": [{"type": "Ready", "status": "True", "reason": "Configured",
         "message": "Cluster IPs are allocated from this range", "lastTransitionTime": meta::rfc3339(meta::now())}]});
-    let target = Target {
-        resource,
-        namespace: "",
-        name: DEFAULT_RANGE,
-    };
-    let written = registry
-        .update(&bootstrap::context(), &target, Part::Status, new)
-        .await;
-    match written {
-        Err(status) if status.code != 409 => Err(status),
-        _ => Ok(()),
-    }
+    let target = Target::new(registry.built_in(NETWORKING, "servicecidrs")?, "", DEFAULT_RANGE);
+    update(registry, &target, Part::Status, new).await
 }
 
 /// Returns the Service of cluster DNS. It has no selector and no endpoints: every node answers at this

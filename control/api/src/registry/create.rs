@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     admission::{self, Attributes},
-    status::Status,
+    status::{Status, field_error},
 };
 
 /// Generated names that are tried before giving up.
@@ -81,12 +81,8 @@ impl Registry {
             .is_empty()
             .then(|| meta::text(&object, "metadata.generateName").to_owned());
         if prefix.as_deref() == Some("") {
-            let error = FieldError {
-                reason: "FieldValueRequired",
-                field: "metadata.name".into(),
-                message: "Required value: name or generateName is required".into(),
-                rule: None,
-            };
+            let why = "Required value: name or generateName is required";
+            let error = field_error("FieldValueRequired", "metadata.name", why);
             return Err(Status::invalid(resource, "", &[error]));
         }
         for _ in 0..prefix.as_ref().map_or(1, |_| NAME_TRIES) {
@@ -129,18 +125,18 @@ impl Registry {
             let reference = list(object, "metadata.ownerReferences")
                 .iter()
                 .find(|reference| flag(reference, "controller"))?;
-            let of = self.kind(text(reference, "apiVersion"), text(reference, "kind"))?;
+            let row = self.kind(text(reference, "apiVersion"), text(reference, "kind"))?;
             // An unreadable owner excuses no error.
             let owner = self.peek(
-                &of.group,
-                &of.plural,
+                &row.group,
+                &row.plural,
                 meta::namespace(object),
                 text(reference, "name"),
             )?;
-            (meta::uid(&owner) == text(reference, "uid")).then_some((of, owner))
+            (meta::uid(&owner) == text(reference, "uid")).then_some((row, owner))
         };
         ctx.is_controller()
-            && controller().is_some_and(|(of, owner)| resource.inherits_errors(errors, of, &owner))
+            && controller().is_some_and(|(row, owner)| resource.inherits_errors(errors, row, &owner))
     }
 
     /// Chooses a Service's addresses and ports, shows them to validating admission, and stores it.

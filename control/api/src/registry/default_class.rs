@@ -4,10 +4,10 @@
 use bytes::Bytes;
 use serde_json::{Value, json};
 use skiff_resources::local_volume::PROVISIONER;
-use skiff_store::{Op, Txn};
+use skiff_store::Op;
 
 use super::{Registry, bootstrap};
-use crate::{status::Status, storage::plain};
+use crate::{keyspace, status::Status, storage::plain};
 
 pub(super) const NAME: &str = "local";
 /// The default class of a new kind cluster, which has the class [`NAME`] too.
@@ -26,11 +26,7 @@ pub(super) async fn ensure(registry: &Registry) -> Result<(), Status> {
     } else {
         bootstrap::ensure(registry, class(NAME, true)).await?;
     }
-    let txn = Txn {
-        compare: Vec::new(),
-        ops: vec![Op::Put(CREATED, plain("1"))],
-    };
-    registry.store().commit(txn).await?;
+    keyspace::commit(registry.store(), None, Op::Put(CREATED, plain("1"))).await?;
     Ok(())
 }
 

@@ -5,8 +5,9 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use serde_json::{Value, json};
+use skiff_objects::PodFacts as _;
 use skiff_resources::Resource;
-use skiff_store::{Compare, Entry, Op, Txn};
+use skiff_store::{Entry, Op};
 
 use super::{
     Preconditions, Registry, RequestContext, Target,
@@ -16,6 +17,7 @@ use super::{
 };
 use crate::{
     admission::Attributes,
+    keyspace,
     request::query::ListOptions,
     selector::Selector,
     status::{self, Status},
@@ -274,7 +276,7 @@ impl Registry {
             let why = "unsafe deletion is not allowed because the object is decodable from storage";
             return Err(Status::conflict(resource, target.name, why));
         }
-        options.preconditions.check(target, &old, entry.mod_revision)?;
+        options.preconditions.check(target, &old)?;
         // A custom object is marked in the version in which it is stored, and shown in that of the request.
         let entry = self.presented(resource, entry).await?;
         let shown = if resource.custom.is_some() {
@@ -309,10 +311,7 @@ impl Registry {
         }
         let is_staged = gone && is_marked && !meta::deleting(&old) && self.profile().has_test_timing;
         let gone = gone && !is_staged;
-        let mut txn = Txn {
-            compare: vec![Compare::At(object_key.clone(), entry.mod_revision)],
-            ops: Vec::new(),
-        };
+        let mut txn = keyspace::if_unchanged(&entry);
         if gone {
             let last = if is_marked { &new } else { &old };
             let last = codec.encode(resource, &object_key, last)?;
@@ -353,15 +352,15 @@ impl Registry {
             return Err(super::unreadable::invalid_unsafe_option([why.to_owned()]));
         }
         let page = self.list(resource, namespace, list).await?;
-        let mut doomed: Vec<Entry> = page.items.iter().map(|item| item.entry.clone()).collect();
+        let mut selected: Vec<Entry> = page.items.iter().map(|item| item.entry.clone()).collect();
         let mut warning = None;
         if Selector::parse(&list.label_selector, &list.field_selector, resource)?.is_by_name() {
-            doomed.extend(page.unreadable.iter().cloned());
+            selected.extend(page.unreadable.iter().cloned());
         } else {
             warning = unreadable::warning(&page.unreadable);
         }
-        let has_large = doomed.iter().any(|entry| entry.value.len() > LARGE_OBJECT);
-        for some in doomed.chunks(if has_large { 1 } else { DELETE_CONCURRENCY }) {
+        let has_large = selected.iter().any(|entry| entry.value.len() > LARGE_OBJECT);
+        for some in selected.chunks(if has_large { 1 } else { DELETE_CONCURRENCY }) {
             let deletes = some
                 .iter()
                 .map(|entry| self.delete_listed(ctx, resource, entry, options));
@@ -380,7 +379,7 @@ impl Registry {
         entry: &Entry,
         options: &DeleteOptions,
     ) -> Result<(), Status> {
-        let Some(at) = Location::of(&entry.key) else {
+        let Some(at) = Location::parse(&entry.key) else {
             return Ok(());
         };
         let target = at.target(resource);
@@ -407,7 +406,11 @@ fn mark(resource: &Resource, object: &mut Value, options: &DeleteOptions) {
         .propagation
         .or_else(|| default_propagation(resource, object));
     // The garbage collector ignores Events, so it would never remove its finalizer.
-    propagate(object, policy.filter(|_| resource.storage() != ("", "events")));
+    if resource.storage() != ("", "events")
+        && let Some(policy) = policy
+    {
+        propagate(object, policy);
+    }
     let now = meta::now();
     let grace = grace(resource, object, options.grace_seconds);
     let held = !meta::finalizers(object).is_empty();
@@ -450,12 +453,8 @@ fn grace(resource: &Resource, object: &Value, asked: Option<i64>) -> i64 {
     let Some(default) = resource.strategy.default_grace_seconds(object) else {
         return 0;
     };
-    if resource.is("", "pods") {
-        let scheduled = !meta::text(object, "spec.nodeName").is_empty();
-        let ended = matches!(meta::text(object, "status.phase"), "Succeeded" | "Failed");
-        if !scheduled || ended {
-            return 0;
-        }
+    if resource.is("", "pods") && (object.node_name().is_empty() || object.has_ended()) {
+        return 0;
     }
     match asked.unwrap_or(default) {
         negative if negative < 0 => 1,
@@ -470,8 +469,7 @@ fn default_propagation(resource: &Resource, object: &Value) -> Option<Propagatio
     (resource.rules.orphans_by_default && !is_chosen()).then_some(Propagation::Orphan)
 }
 
-fn propagate(object: &mut Value, policy: Option<Propagation>) {
-    let Some(policy) = policy else { return };
+fn propagate(object: &mut Value, policy: Propagation) {
     let mut finalizers: Vec<String> = meta::finalizers(object)
         .into_iter()
         .filter(|f| *f != ORPHAN && *f != FOREGROUND)

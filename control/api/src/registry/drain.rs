@@ -11,16 +11,17 @@
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 use skiff_formats::json::{list, text};
+use skiff_objects::{NodeFacts as _, PodFacts as _};
 use skiff_protocol::volume::{Phase, Placement};
 use skiff_resources::{
     Part,
     local_volume::{DRAIN, DRAIN_FINALIZER, placement_to_move},
 };
 
-use super::{Preconditions, Registry, Target, managed::Tracking, meta};
+use super::{Registry, RequestContext, Target, managed::Tracking, meta};
 use crate::status::Status;
 
-/// How long an eviction waits for the controller to react. A leader of an earlier release never does.
+/// How long an eviction waits for the controller to react.
 const CONTROLLER_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 
 impl Registry {
@@ -34,9 +35,10 @@ impl Registry {
         if claim_names.is_empty() {
             return Ok(());
         }
-        let name = text(pod, "spec.nodeName");
-        let node = self.try_peek("", "nodes", "", name)?.unwrap_or_default();
-        if node["spec"]["unschedulable"] != true || meta::finalizers(pod).contains(&DRAIN_FINALIZER) {
+        let node = self
+            .try_peek("", "nodes", "", pod.node_name())?
+            .unwrap_or_default();
+        if !node.is_cordoned() || meta::finalizers(pod).contains(&DRAIN_FINALIZER) {
             return Ok(());
         }
         for claim_name in claim_names {
@@ -58,9 +60,7 @@ impl Registry {
 
     /// Tells the controller of the drain. Returns whether the volume is being copied, or may be soon.
     async fn is_leaving(&self, volume: &Value, placement: Placement) -> Result<bool, Status> {
-        let Some(resource) = self.resource("", "v1", "persistentvolumes") else {
-            return Ok(false);
-        };
+        let resource = self.built_in("", "persistentvolumes")?;
         if let Some(drain) = volume["metadata"]["annotations"][DRAIN].as_str() {
             let is_recent = |since| Timestamp::now().duration_since(since).abs() < CONTROLLER_TIMEOUT;
             return Ok(placement
@@ -68,24 +68,13 @@ impl Registry {
                 .is_some_and(|handover| handover.phase == Phase::Copy)
                 || drain.parse().is_ok_and(is_recent));
         }
-        let ctx = super::bootstrap::context();
-        let target = Target {
-            resource,
-            namespace: "",
-            name: meta::name(volume),
-        };
-        self.modify(
-            &ctx,
-            &target,
-            Part::Main,
-            Tracking::Needed,
-            &Preconditions::default(),
-            |old| {
-                let mut new = (**old).clone();
-                new["metadata"]["annotations"][DRAIN] = meta::rfc3339(meta::now()).into();
-                Ok(new)
-            },
-        )
+        let ctx = RequestContext::server();
+        let target = Target::new(resource, "", meta::name(volume));
+        self.modify(&ctx, &target, Part::Main, Tracking::Needed, |old| {
+            let mut new = (**old).clone();
+            new["metadata"]["annotations"][DRAIN] = meta::rfc3339(meta::now()).into();
+            Ok(new)
+        })
         .await?;
         Ok(true)
     }

@@ -1,15 +1,14 @@
 //! Eviction: a delete that checks the disruption budgets first. Source:
 //! `pkg/registry/core/pod/storage/eviction.go`.
 
+use std::sync::Arc;
+
 use serde_json::{Value, json};
+use skiff_objects::{Conditions as _, PodFacts as _};
 use skiff_resources::{Part, kinds::pod_disruption_budget::update_condition, selector::LabelSelector};
 
 use super::{DeleteOptions, Preconditions, Registry, RequestContext, Target, managed::Tracking, meta};
-use crate::{
-    admission,
-    profile::Plugin,
-    status::{Cause, Status},
-};
+use crate::{admission, profile::Plugin, status::Status};
 
 /// The attempts for a pod that changes during its eviction.
 const TRIES: usize = 32;
@@ -28,10 +27,7 @@ impl Registry {
         let mut options = options.clone();
         for _ in 0..TRIES {
             let pod = self.get_value(target).await?;
-            let revision = meta::text(&pod, "metadata.resourceVersion")
-                .parse()
-                .unwrap_or_default();
-            options.preconditions.check(target, &pod, revision)?;
+            options.preconditions.check(target, &pod)?;
             // The node's right is checked first, so that a user who may not delete the pod cannot charge the
             // budget.
             if self.runs(Plugin::NodeRestriction) {
@@ -59,14 +55,13 @@ impl Registry {
         pod: &Value,
         options: &DeleteOptions,
     ) -> Result<(), Status> {
-        let phase = meta::text(pod, "status.phase");
-        let is_over = matches!(phase, "Succeeded" | "Failed") || meta::deleting(pod);
+        let is_over = pod.has_ended() || meta::deleting(pod);
         if !is_over && !ctx.dry_run {
             self.hold_for_volumes(pod).await?;
         }
         let mut options = options.clone();
         // A pod that is evicted because it is unready may have become ready meanwhile.
-        if !is_over && (phase == "Pending" || !self.take_from_budget(ctx, target, pod).await?) {
+        if !is_over && (pod.phase() == "Pending" || !self.take_from_budget(ctx, target, pod).await?) {
             let seen = meta::text(pod, "metadata.resourceVersion");
             options.preconditions.resource_version = Some(seen.to_owned());
         }
@@ -87,35 +82,17 @@ impl Registry {
         target: &Target<'_>,
         preconditions: &Preconditions,
     ) -> Result<(), Status> {
-        const CONDITION: &str = "DisruptionTarget";
-        let condition = json!({
-            "type": CONDITION,
-            "status": "True",
-            "reason": "EvictionByEvictionAPI",
-            "message": "Eviction API: evicting",
-            "lastProbeTime": null,
-            "lastTransitionTime": meta::rfc3339(meta::now()),
-        });
-        self.modify(
-            ctx,
-            target,
-            Part::Status,
-            Tracking::Needed,
-            preconditions,
-            |old| {
-                let mut new = (**old).clone();
-                let conditions = &mut meta::child(&mut new, "status")
-                    .entry("conditions")
-                    .or_insert_with(|| json!([]));
-                if let Some(conditions) = conditions.as_array_mut() {
-                    conditions.retain(|c| c["type"] != CONDITION);
-                    conditions.push(condition.clone());
-                }
-                Ok(new)
-            },
-        )
-        .await
-        .map(drop)
+        let mark = |old: &Arc<Value>| {
+            preconditions.check(target, old)?;
+            let mut new = Value::clone(old);
+            let condition = json!({"type": "DisruptionTarget", "status": "True",
+                "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting"});
+            meta::set_pod_condition(&mut new, condition);
+            Ok(new)
+        };
+        self.modify(ctx, target, Part::Status, Tracking::Needed, mark)
+            .await
+            .map(drop)
     }
 
     /// Charges the disruption budget. Returns false if the pod is unready and may be evicted without a
@@ -126,9 +103,7 @@ impl Registry {
         target: &Target<'_>,
         pod: &Value,
     ) -> Result<bool, Status> {
-        let Some(resource) = self.resource("policy", "v1", "poddisruptionbudgets") else {
-            return Ok(true);
-        };
+        let resource = self.built_in("policy", "poddisruptionbudgets")?;
         // As in Kubernetes, a budget with an invalid selector matches no pod.
         let budgets: Vec<_> = self
             .all_or_error(resource, target.namespace)?
@@ -144,54 +119,43 @@ impl Registry {
                 ));
             }
         };
-        if !meta::has_condition(pod, "Ready", "True") && may_go_unready(budget) {
+        if !pod.is_ready() && may_go_unready(budget) {
             return Ok(false);
         }
-        let budget_target = Target {
-            resource,
-            namespace: target.namespace,
-            name: meta::name(budget),
-        };
-        self.modify(
-            ctx,
-            &budget_target,
-            Part::Status,
-            Tracking::Needed,
-            &Preconditions::default(),
-            |old| {
-                let status = &old["status"];
-                let allowed = status["disruptionsAllowed"].as_i64().unwrap_or(0);
-                let observed = status["observedGeneration"].as_i64().unwrap_or(0);
-                let behind = observed < old["metadata"]["generation"].as_i64().unwrap_or(0);
-                if behind {
-                    let message = format!(
-                        "The disruption budget {} is still being processed by the server.",
-                        meta::name(old)
-                    );
-                    return Err(refused(&message).retry_after(10));
-                }
-                if allowed <= 0 {
-                    let message = format!(
-                        "The disruption budget {} needs {} healthy pods and has {} currently",
-                        meta::name(old),
-                        status["desiredHealthy"].as_i64().unwrap_or(0),
-                        status["currentHealthy"].as_i64().unwrap_or(0)
-                    );
-                    return Err(refused(&message));
-                }
-                let mut new = (**old).clone();
-                new["status"]["disruptionsAllowed"] = json!(allowed - 1);
-                let now = meta::rfc3339(meta::now());
-                if allowed == 1 {
-                    update_condition(&mut new["status"], None, &now);
-                }
-                if !new["status"]["disruptedPods"].is_object() {
-                    new["status"]["disruptedPods"] = json!({});
-                }
-                new["status"]["disruptedPods"][target.name] = json!(now);
-                Ok(new)
-            },
-        )
+        let budget_target = Target::new(resource, target.namespace, meta::name(budget));
+        self.modify(ctx, &budget_target, Part::Status, Tracking::Needed, |old| {
+            let status = &old["status"];
+            let allowed = status["disruptionsAllowed"].as_i64().unwrap_or(0);
+            let observed = status["observedGeneration"].as_i64().unwrap_or(0);
+            let behind = observed < old["metadata"]["generation"].as_i64().unwrap_or(0);
+            if behind {
+                let message = format!(
+                    "The disruption budget {} is still being processed by the server.",
+                    meta::name(old)
+                );
+                return Err(refused(&message).retry_after(10));
+            }
+            if allowed <= 0 {
+                let message = format!(
+                    "The disruption budget {} needs {} healthy pods and has {} currently",
+                    meta::name(old),
+                    status["desiredHealthy"].as_i64().unwrap_or(0),
+                    status["currentHealthy"].as_i64().unwrap_or(0)
+                );
+                return Err(refused(&message));
+            }
+            let mut new = (**old).clone();
+            new["status"]["disruptionsAllowed"] = json!(allowed - 1);
+            let now = meta::rfc3339(meta::now());
+            if allowed == 1 {
+                update_condition(&mut new["status"], None, &now);
+            }
+            if !new["status"]["disruptedPods"].is_object() {
+                new["status"]["disruptedPods"] = json!({});
+            }
+            new["status"]["disruptedPods"][target.name] = json!(now);
+            Ok(new)
+        })
         .await?;
         Ok(true)
     }
@@ -214,17 +178,8 @@ fn may_go_unready(budget: &Value) -> bool {
 }
 
 fn refused(why: &str) -> Status {
-    let mut status = Status::new(
-        429,
-        "TooManyRequests",
-        "Cannot evict pod as it would violate the pod's disruption budget.",
-    );
-    status.details.get_or_insert_default().causes = vec![Cause {
-        reason: "DisruptionBudget".into(),
-        message: why.to_owned(),
-        field: String::new(),
-    }];
-    status
+    let message = "Cannot evict pod as it would violate the pod's disruption budget.";
+    Status::new(429, "TooManyRequests", message).with_cause("DisruptionBudget", why, "")
 }
 
 #[cfg(test)]
@@ -256,7 +211,7 @@ mod tests {
             "10.96.0.0/24".parse().unwrap(),
         );
         let target = Target {
-            resource: registry.resource("", "v1", "pods").unwrap(),
+            resource: registry.built_in("", "pods").unwrap(),
             namespace: "default",
             name: "p",
         };

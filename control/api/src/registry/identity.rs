@@ -18,7 +18,8 @@ pub struct Preconditions {
 }
 
 impl Preconditions {
-    pub(super) fn check(&self, target: &Target<'_>, object: &Value, revision: u64) -> Result<(), Status> {
+    pub(super) fn check(&self, target: &Target<'_>, object: &Value) -> Result<(), Status> {
+        let revision = meta::text(object, "metadata.resourceVersion");
         if let Some(wanted) = &self.uid
             && wanted != meta::uid(object)
         {
@@ -29,7 +30,7 @@ impl Preconditions {
             return Err(Status::conflict(target.resource, target.name, &why));
         }
         if let Some(wanted) = &self.resource_version
-            && *wanted != revision.to_string()
+            && wanted != revision
         {
             let why = format!(
                 "Precondition failed: ResourceVersion in precondition: {wanted}, ResourceVersion in object meta: {revision}"

@@ -10,10 +10,10 @@ use skiff_protocol::names::{
     system_pod::{COREFILE_MAP, Part},
 };
 use skiff_resources::class_alias::resolve;
-use skiff_store::{Op, Txn};
+use skiff_store::Op;
 
 use super::{Registry, bootstrap, default_class};
-use crate::{status::Status, storage::plain};
+use crate::{keyspace, status::Status, storage::plain};
 
 /// Exists once the objects have been created. Its value is the version of that step.
 const CREATED: Bytes = Bytes::from_static(b"/skiff/bootstrap/kind-objects");
@@ -41,20 +41,14 @@ pub(super) async fn ensure(registry: &Registry) -> Result<(), Status> {
             .map(|object| bootstrap::ensure(registry, object));
         try_join_all(creates).await?;
     }
-    let txn = Txn {
-        compare: Vec::new(),
-        ops: vec![Op::Put(CREATED, plain("1"))],
-    };
-    registry.store().commit(txn).await?;
+    keyspace::commit(registry.store(), None, Op::Put(CREATED, plain("1"))).await?;
     Ok(())
 }
 
 /// Returns the class `standard` for a cluster in which that name has been an alias. It has the settings of
 /// the class that stood in, which the existing volumes of that name therefore keep. The default class stays.
 fn stand_in_class(registry: &Registry) -> Result<Option<Value>, Status> {
-    let Some(resource) = registry.any_version("storage.k8s.io", "storageclasses") else {
-        return Ok(None);
-    };
+    let resource = registry.built_in("storage.k8s.io", "storageclasses")?;
     let classes = registry.all_or_error(resource, "")?;
     let Some(source) = resolve(default_class::OF_KIND, &classes) else {
         return Ok(None);

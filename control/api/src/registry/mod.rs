@@ -32,7 +32,7 @@ use serde_json::Value;
 use skiff_resources::Resource;
 
 pub use bind::Binding;
-pub(crate) use bootstrap::{context as own_context, run as bootstrap};
+pub(crate) use bootstrap::run as bootstrap;
 pub use commit::Written;
 pub use delete::{DeleteOptions, Propagation};
 pub use identity::Preconditions;

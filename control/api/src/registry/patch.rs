@@ -8,7 +8,7 @@ use skiff_resources::Part;
 use skiff_schema::{Layout, Writer};
 
 use super::{
-    Preconditions, Registry, RequestContext, Target, Written, api_version_of,
+    Registry, RequestContext, Target, Written, api_version_of,
     identity::{check_identity, to_storage},
     managed::Tracking,
     meta, sleep,
@@ -44,7 +44,7 @@ impl PatchFormat {
     ///
     /// # Errors
     /// 415.
-    pub fn of(media: &str) -> Result<Self, Status> {
+    pub fn from_media_type(media: &str) -> Result<Self, Status> {
         match media {
             "application/json-patch+json" => Ok(Self::Json),
             "application/merge-patch+json" => Ok(Self::Merge),
@@ -64,6 +64,17 @@ pub struct Patch {
     pub body: Bytes,
     /// `force`: take fields from other managers (server-side apply).
     pub force: bool,
+}
+
+impl Patch {
+    /// Returns a JSON merge patch.
+    pub fn merge(change: &Value) -> Self {
+        Self {
+            format: PatchFormat::Merge,
+            body: change.to_string().into(),
+            force: false,
+        }
+    }
 }
 
 /// A stored object in the shape of the request's version.
@@ -180,41 +191,34 @@ impl Registry {
             return Err(Status::bad_request("error decoding patch: it is not an object"));
         }
         let ty = resource.schema.ty();
-        self.modify(
-            ctx,
-            target,
-            part,
-            Tracking::Needed,
-            &Preconditions::default(),
-            |old| {
-                let failed = Status::patch;
-                let old = sleep::patch_base(resource, from_storage(target, old), &parsed);
-                let mut new = match (patch.format, ty) {
-                    (PatchFormat::Json, _) => skiff_schema::json_patch(&old, &parsed).map_err(failed)?,
-                    (PatchFormat::Strategic, Some(ty)) => {
-                        skiff_schema::strategic_merge_patch(&old, &parsed, ty).map_err(failed)?
-                    }
-                    (PatchFormat::Strategic, None) => {
-                        return Err(Status::unsupported_media_type(ACCEPTED_BY_CUSTOM));
-                    }
-                    (PatchFormat::Merge | PatchFormat::Apply, _) => skiff_schema::merge_patch(&old, &parsed),
-                };
-                let check = |new: &mut Value| check_fields(ctx, resource.schema.layout(), new);
-                let warnings = without_unchanged(&old, &mut new, check)?;
-                ctx.warnings.extend(warnings.iter().map(String::as_str));
-                if ty.is_some() {
-                    check_type(patch.format, &old, &mut new)?;
-                } else if let Some(field) = ["apiVersion", "kind"]
-                    .into_iter()
-                    .find(|field| new[field] != old[field])
-                {
-                    return Err(invalid(&format!("{field} must be {}", old[field])));
+        self.modify(ctx, target, part, Tracking::Needed, |old| {
+            let failed = Status::patch;
+            let old = sleep::patch_base(resource, from_storage(target, old), &parsed);
+            let mut new = match (patch.format, ty) {
+                (PatchFormat::Json, _) => skiff_schema::json_patch(&old, &parsed).map_err(failed)?,
+                (PatchFormat::Strategic, Some(ty)) => {
+                    skiff_schema::strategic_merge_patch(&old, &parsed, ty).map_err(failed)?
                 }
-                sleep::keep_saved_replicas(resource, &old, &mut new);
-                to_storage(resource, &mut new)?;
-                Ok(new)
-            },
-        )
+                (PatchFormat::Strategic, None) => {
+                    return Err(Status::unsupported_media_type(ACCEPTED_BY_CUSTOM));
+                }
+                (PatchFormat::Merge | PatchFormat::Apply, _) => skiff_schema::merge_patch(&old, &parsed),
+            };
+            let check = |new: &mut Value| check_fields(ctx, resource.schema.layout(), new);
+            let warnings = without_unchanged(&old, &mut new, check)?;
+            ctx.warnings.extend(warnings.iter().map(String::as_str));
+            if ty.is_some() {
+                check_type(patch.format, &old, &mut new)?;
+            } else if let Some(field) = ["apiVersion", "kind"]
+                .into_iter()
+                .find(|field| new[field] != old[field])
+            {
+                return Err(invalid(&format!("{field} must be {}", old[field])));
+            }
+            sleep::keep_saved_replicas(resource, &old, &mut new);
+            to_storage(resource, &mut new)?;
+            Ok(new)
+        })
         .await
     }
 
@@ -320,20 +324,13 @@ impl Registry {
                 self.fresh(None).await?;
             }
             let result = if exists() {
-                self.modify(
-                    ctx,
-                    target,
-                    part,
-                    Tracking::Done,
-                    &Preconditions::default(),
-                    |live| {
-                        let live = sleep::patch_base(resource, from_storage(target, live), &applied);
-                        let mut new =
-                            skiff_schema::apply(Some(&live), &applied, ty, &writer, force).map_err(failed)?;
-                        to_storage(resource, &mut new)?;
-                        Ok(new)
-                    },
-                )
+                self.modify(ctx, target, part, Tracking::Done, |live| {
+                    let live = sleep::patch_base(resource, from_storage(target, live), &applied);
+                    let mut new =
+                        skiff_schema::apply(Some(&live), &applied, ty, &writer, force).map_err(failed)?;
+                    to_storage(resource, &mut new)?;
+                    Ok(new)
+                })
                 .await
             } else if !creates {
                 Err(Status::not_found(resource, target.name))

@@ -40,16 +40,10 @@ impl Registry {
             is_nested: true,
             ..ctx.clone()
         };
-        let services = self
-            .any_version("", "services")
-            .ok_or_else(Status::no_such_path)?;
+        let services = self.built_in("", "services")?;
         let mut txn = Txn::default();
         for change in &transition.services {
-            let target = Target {
-                resource: services,
-                namespace,
-                name: &change.name,
-            };
+            let target = Target::new(services, namespace, &change.name);
             if change.reason == Some(Reason::Draining) {
                 self.refuse_if_dialed(&target)?;
                 self.refuse_beyond_rights(&target, change.record.as_ref())?;
@@ -62,11 +56,7 @@ impl Registry {
         let changed_services = txn.ops.len();
         for (reference, version) in &transition.suspend {
             let resource = &*self.resource_of(reference).ok_or_else(Status::no_such_path)?;
-            let target = Target {
-                resource,
-                namespace,
-                name: &reference.name,
-            };
+            let target = Target::new(resource, namespace, &reference.name);
             let live = self.get_value(&target).await?;
             self.admit_scale(ctx, &target, &live, 0).await?;
             let suspend = |object: &mut Value| {
@@ -80,11 +70,7 @@ impl Registry {
                 && workload.saved.is_some()
                 && let Some(resource) = &self.resource_of(reference)
             {
-                let target = Target {
-                    resource,
-                    namespace,
-                    name: &reference.name,
-                };
+                let target = Target::new(resource, namespace, &reference.name);
                 let admitted = match sleep::replicas_to_restore(resource, &workload.object) {
                     Some(saved) => Some(self.admit_scale(ctx, &target, &workload.object, saved).await?),
                     None => None,
@@ -104,11 +90,9 @@ impl Registry {
                 .flatten()
                 .map(|entry| self.parse(entry))
                 .collect(),
-            Err(skiff_store::Error::Conflict { .. }) => Err(Status::new(
-                409,
-                "Conflict",
-                "a Service or its workload has changed",
-            )),
+            Err(skiff_store::Error::Conflict { .. }) => {
+                Err(Status::conflicting("a Service or its workload has changed"))
+            }
             Err(error) => Err(error.into()),
         }
     }
@@ -148,9 +132,7 @@ impl Registry {
             }
         }
         // The Services are read after the workloads, because a record is written before its workloads sleep.
-        let services = self
-            .any_version("", "services")
-            .ok_or_else(Status::no_such_path)?;
+        let services = self.built_in("", "services")?;
         // A Service or record that cannot be read wakes nothing, so its workloads count as abandoned and get
         // their replicas back.
         let records = self
@@ -190,7 +172,7 @@ impl Registry {
         let needle = format!(r#""namespace":"{}""#, service.namespace);
         for row in CALLERS
             .iter()
-            .filter_map(|(group, plural)| self.any_version(group, plural))
+            .filter_map(|(group, plural)| self.built_in(group, plural).ok())
         {
             for caller in self.containing(row, "", &needle)? {
                 let webhooks = list(&caller, "webhooks")

@@ -2,15 +2,14 @@
 
 use serde_json::{Value, json};
 use skiff_formats::decode::Undecodable;
-use skiff_resources::FieldError;
-use skiff_store::{Compare, Entry, Op, Txn};
+use skiff_store::{Entry, Op, Txn};
 
 use super::{
     DeleteOptions, Propagation, Registry, RequestContext, Target, allocate::Allocation, bootstrap, meta,
 };
 use crate::{
-    admission,
-    status::Status,
+    admission, keyspace,
+    status::{Status, invalid_value},
     storage::unreadable::{Location, placeholder},
 };
 
@@ -19,7 +18,7 @@ impl Registry {
     pub(crate) async fn report_unreadable(&self) {
         while let Some((entry, why)) = self.codec().findings.next().await {
             let catalog = self.catalog();
-            let at = Location::of(&entry.key);
+            let at = Location::parse(&entry.key);
             let resource = at.and_then(|at| catalog.stored().find(|row| row.is(at.group, at.plural)));
             let Some(object) = resource.and_then(|resource| placeholder(resource, &entry)) else {
                 continue;
@@ -50,7 +49,7 @@ impl Registry {
         let resource = target.resource;
         let mut object =
             placeholder(resource, entry).ok_or_else(|| Status::not_found(resource, target.name))?;
-        options.preconditions.check(target, &object, entry.mod_revision)?;
+        options.preconditions.check(target, &object)?;
         // Only the check of nodes applies. Even a built-in namespace may go, because it cannot be repaired
         // otherwise.
         admission::node::check_delete(ctx, resource, &object)?;
@@ -61,10 +60,7 @@ impl Registry {
         }
         let codec = self.codec();
         let key = entry.key.clone();
-        let mut txn = Txn {
-            compare: vec![Compare::At(key.clone(), entry.mod_revision)],
-            ops: Vec::new(),
-        };
+        let mut txn = keyspace::if_unchanged(entry);
         // The built-in namespaces keep their content, and are created again.
         if resource.is("", "namespaces") && admission::namespace::check_delete(resource, &object).is_ok() {
             terminate_namespace(&mut object);
@@ -105,12 +101,7 @@ pub(super) fn check_unsafe_options(options: &Value) -> Result<(), Status> {
 
 /// Returns the 422 for a request that cannot be an unsafe delete.
 pub(super) fn invalid_unsafe_option(reasons: impl IntoIterator<Item = String>) -> Status {
-    let error = |why| FieldError {
-        reason: "FieldValueInvalid",
-        field: DeleteOptions::UNSAFE.to_owned(),
-        message: format!("Invalid value: true: {why}"),
-        rule: None,
-    };
+    let error = |why| invalid_value(DeleteOptions::UNSAFE, format!("true: {why}"));
     let errors: Vec<_> = reasons.into_iter().map(error).collect();
     Status::invalid_kind("meta.k8s.io", "DeleteOptions", "", &errors)
 }

@@ -3,11 +3,11 @@
 use std::{borrow::Cow, collections::HashSet, sync::Arc};
 
 use serde_json::{Value, json};
-use skiff_resources::{FieldError, Part};
-use skiff_store::{Compare, Entry, Op, Txn};
+use skiff_resources::Part;
+use skiff_store::{Entry, Op, Txn};
 
 use super::{
-    Preconditions, Registry, RequestContext, Target, Written,
+    Registry, RequestContext, Target, Written,
     allocate::Allocation,
     canonical,
     commit::{Attempts, Effect, Outcome, Plan, is_to_be_removed},
@@ -16,7 +16,11 @@ use super::{
     meta,
     owners::{self, Stage},
 };
-use crate::{admission::Attributes, earlier_releases, status::Status};
+use crate::{
+    admission::Attributes,
+    earlier_releases, keyspace,
+    status::{Status, forbidden_field, invalid_value},
+};
 
 /// The fixed parameters of one update, across its attempts.
 struct Update<'a> {
@@ -24,7 +28,6 @@ struct Update<'a> {
     target: &'a Target<'a>,
     part: Part,
     tracking: Tracking,
-    preconditions: &'a Preconditions,
 }
 
 /// An admitted update that is ready to be committed.
@@ -78,21 +81,14 @@ impl Registry {
         to_storage(resource, &mut object)?;
         owners::deduplicate(ctx, &mut object, Stage::Request);
         let mut object = Some(object);
-        self.modify(
-            ctx,
-            target,
-            part,
-            Tracking::Needed,
-            &Preconditions::default(),
-            |old| {
-                check_uid(target, &uid, Some(old))?;
+        self.modify(ctx, target, part, Tracking::Needed, |old| {
+            check_uid(target, &uid, Some(old))?;
 
-                // A second try, which needs its own copy, happens only for updates without a revision and
-                // where others may have written.
-                let next = if again { object.clone() } else { object.take() };
-                next.ok_or_else(|| Status::modified(resource, target.name))
-            },
-        )
+            // A second try, which needs its own copy, happens only for updates without a revision and
+            // where others may have written.
+            let next = if again { object.clone() } else { object.take() };
+            next.ok_or_else(|| Status::modified(resource, target.name))
+        })
         .await
     }
 
@@ -103,7 +99,6 @@ impl Registry {
         target: &Target<'_>,
         part: Part,
         tracking: Tracking,
-        preconditions: &Preconditions,
         mut change: impl FnMut(&Arc<Value>) -> Result<Value, Status>,
     ) -> Result<Written, Status> {
         let update = Update {
@@ -111,7 +106,6 @@ impl Registry {
             target,
             part,
             tracking,
-            preconditions,
         };
         let mut attempts = Attempts::new(self, target);
         loop {
@@ -150,10 +144,9 @@ impl Registry {
             target,
             part,
             tracking: Tracking::Done,
-            preconditions: &Preconditions::default(),
         };
         let entry = Attempts::new(self, target).entry()?;
-        let unchanged = Compare::At(entry.key.clone(), entry.mod_revision);
+        let unchanged = keyspace::unchanged(&entry);
         let mut change = |old: &Arc<Value>| {
             let mut new = Value::clone(old);
             change(&mut new);
@@ -185,9 +178,6 @@ impl Registry {
         } else {
             resource.with_newer_defaults(earlier_releases::in_canonical_form(&stored))
         };
-        update
-            .preconditions
-            .check(update.target, &old, entry.mod_revision)?;
         let mut new = change(&old)?;
         let sent: Vec<_> = meta::SERVER_FIELDS
             .into_iter()
@@ -208,7 +198,6 @@ impl Registry {
             (is_same(&stored, &to_store), to_store)
         } else {
             let is_unchanged = is_same(&old, &new);
-            earlier_releases::keep_stored_template(&stored, &old, &mut new);
             self.emulation().add_nulls(resource, &mut new);
             (is_unchanged, Cow::Borrowed(&new))
         };
@@ -227,10 +216,7 @@ impl Registry {
                 .await
                 .map(Plan::Nothing);
         }
-        let mut txn = Txn {
-            compare: vec![Compare::At(entry.key.clone(), entry.mod_revision)],
-            ops: Vec::new(),
-        };
+        let mut txn = keyspace::if_unchanged(&entry);
         if is_to_be_removed(resource, &new) {
             self.release(resource, &new, &mut allocation);
             txn.ops.push(Op::Delete(entry.key, Some(value)));
@@ -350,12 +336,7 @@ fn check_metadata(
 }
 
 fn invalid_metadata(target: &Target<'_>, field: &str, value: &Value, detail: &str) -> Status {
-    let error = FieldError {
-        reason: "FieldValueInvalid",
-        field: format!("metadata.{field}"),
-        message: format!("Invalid value: {value}: {detail}"),
-        rule: None,
-    };
+    let error = invalid_value(&format!("metadata.{field}"), format!("{value}: {detail}"));
     Status::invalid(target.resource, target.name, &[error])
 }
 
@@ -372,14 +353,10 @@ fn refuse_new_finalizers(target: &Target<'_>, old: &Value, new: &Value) -> Resul
     if added.is_empty() {
         return Ok(());
     }
-    let error = FieldError {
-        reason: "FieldValueForbidden",
-        field: "metadata.finalizers".into(),
-        message: format!(
-            "Forbidden: no new finalizers can be added if the object is being deleted, found new finalizers []string{{{}}}",
-            added.join(", ")
-        ),
-        rule: None,
-    };
+    let why = "no new finalizers can be added if the object is being deleted, found new finalizers";
+    let error = forbidden_field(
+        "metadata.finalizers",
+        format!("{why} []string{{{}}}", added.join(", ")),
+    );
     Err(Status::invalid(target.resource, target.name, &[error]))
 }

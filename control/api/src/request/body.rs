@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -54,29 +54,23 @@ pub async fn read(body: RequestBody) -> Result<Bytes, Status> {
 }
 
 async fn collect(mut body: Incoming, limit: usize) -> Result<Bytes, Status> {
-    let mut first: Option<Bytes> = None;
-    let mut joined = BytesMut::new();
-    let mut size = 0;
+    let mut whole = Bytes::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|e| Status::bad_request(format!("error reading the request body: {e}")))?;
         let Ok(data) = frame.into_data() else { continue };
-        size += data.remaining();
-        if size > limit {
+        if whole.len() + data.len() > limit {
             return Err(Status::too_large(format!("limit is {limit}")));
         }
-        if joined.is_empty() {
-            match first.take() {
-                None => first = Some(data),
-                Some(head) => {
-                    joined.extend_from_slice(&head);
-                    joined.extend_from_slice(&data);
-                }
-            }
+        // A body of one frame is not copied. Others are joined at once, so that small frames pin no buffers.
+        whole = if whole.is_empty() {
+            data
         } else {
+            let mut joined = BytesMut::from(whole);
             joined.extend_from_slice(&data);
-        }
+            joined.freeze()
+        };
     }
-    Ok(first.unwrap_or_else(|| joined.freeze()))
+    Ok(whole)
 }
 
 /// The media type of a body, without parameters; empty when not given.
@@ -105,7 +99,7 @@ impl Syntax {
     ///
     /// # Errors
     /// 415 for anything but JSON, YAML and protobuf.
-    pub fn of(media: &str) -> Result<Self, Status> {
+    pub fn from_media_type(media: &str) -> Result<Self, Status> {
         match &*media.to_ascii_lowercase() {
             "" | "application/json" | "*/*" => Ok(Self::Json),
             "application/yaml" | "application/x-yaml" | "text/yaml" => Ok(Self::Yaml),

@@ -34,12 +34,7 @@ impl Call {
             key: self.certificate.key.clone(),
             warnings: self.warnings.clone(),
             annotations: self.annotations.clone(),
-            field_manager: String::new(),
-            dry_run: false,
-            field_validation: Default::default(),
-            has_field_validation: false,
-            user_agent: String::new(),
-            is_nested: false,
+            ..RequestContext::default()
         }
     }
 }

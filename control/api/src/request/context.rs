@@ -78,9 +78,10 @@ impl AuditAnnotations {
 
     /// Adds a value to those of a key, unless it is empty or already there.
     pub(crate) fn add(&self, key: &str, value: &str) {
-        let Some(known) = self.0.as_ref().filter(|_| !value.is_empty()) else {
+        let Some(known) = &self.0 else { return };
+        if value.is_empty() {
             return;
-        };
+        }
         let mut known = known.lock();
         let values = known.entry(key.to_owned()).or_default();
         if !values.iter().any(|known| known == value) {
@@ -122,6 +123,12 @@ impl RequestContext {
             field_manager: field_manager.to_owned(),
             ..Self::default()
         }
+    }
+
+    /// The context of the API server's own writes.
+    pub fn server() -> Self {
+        let user = User::authenticated("system:apiserver", &["system:masters"]);
+        Self::internal(user, "kube-apiserver")
     }
 
     /// The name under which fields are managed.

@@ -1,6 +1,10 @@
 //! Query parameters and the options in them.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode};
+
 use crate::status::Status;
+
+const MATCH: &str = "resourceVersionMatch";
 
 /// Decoded query parameters, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -10,13 +14,8 @@ impl Query {
     /// Splits and decodes `a=b&c=d`.
     pub fn parse(query: &str) -> Self {
         Self(
-            query
-                .split('&')
-                .filter(|pair| !pair.is_empty())
-                .map(|pair| {
-                    let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-                    (form_decode(key), form_decode(value))
-                })
+            url::form_urlencoded::parse(query.as_bytes())
+                .into_owned()
                 .collect(),
         )
     }
@@ -63,19 +62,17 @@ impl Query {
     }
 }
 
+/// Escapes a text for a path segment, a query value or a header name.
+pub fn percent_encode(text: &str) -> PercentEncode<'_> {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+    percent_encoding::utf8_percent_encode(text, ESCAPED)
+}
+
 /// Decodes escapes such as `%41`. Invalid escapes stay unchanged.
 pub fn percent_decode(text: &str) -> String {
     percent_encoding::percent_decode_str(text)
         .decode_utf8_lossy()
         .into_owned()
-}
-
-/// Decodes a part of a query, in which `+` also stands for a space.
-fn form_decode(text: &str) -> String {
-    if text.contains('+') {
-        return percent_decode(&text.replace('+', " "));
-    }
-    percent_decode(text)
 }
 
 /// How unknown and duplicate fields are treated.
@@ -97,17 +94,12 @@ impl FieldValidation {
             None | Some("Warn") => Ok(Self::Warn),
             Some("Ignore") => Ok(Self::Ignore),
             Some("Strict") => Ok(Self::Strict),
-            Some(other) => {
-                let message = format!(
-                    "Unsupported value: \"{other}\": supported values: \"Ignore\", \"Strict\", \"Warn\""
-                );
-                Err(Status::invalid_option(
-                    "CreateOptions",
-                    "FieldValueNotSupported",
-                    "fieldValidation",
-                    message,
-                ))
-            }
+            Some(other) => Err(Status::unsupported_option(
+                "CreateOptions",
+                "fieldValidation",
+                &format!("\"{other}\""),
+                &["Ignore", "Strict", "Warn"],
+            )),
         }
     }
 }
@@ -127,13 +119,8 @@ pub(crate) fn dry_run_of<'a>(values: impl Iterator<Item = &'a str>, options: &st
     match values.find(|value| *value != "All") {
         None => Ok(is_asked),
         Some(other) => {
-            let message = format!("Unsupported value: [{other:?}]: supported values: \"All\"");
-            Err(Status::invalid_option(
-                options,
-                "FieldValueNotSupported",
-                "dryRun",
-                message,
-            ))
+            let value = format!("[{other:?}]");
+            Err(Status::unsupported_option(options, "dryRun", &value, &["All"]))
         }
     }
 }
@@ -173,19 +160,11 @@ pub enum VersionMatch {
 impl ListOptions {
     fn parse(query: &Query) -> Result<Self, Status> {
         let resource_version = parse_version(query.get("resourceVersion"))?;
-        let version_match = match query.get("resourceVersionMatch") {
+        let version_match = match query.get(MATCH) {
             None => None,
             Some("NotOlderThan") => Some(VersionMatch::NotOlderThan),
             Some("Exact") => Some(VersionMatch::Exact),
-            Some(other) => {
-                return Err(invalid_option(
-                    "FieldValueNotSupported",
-                    "resourceVersionMatch",
-                    format!(
-                        "Unsupported value: \"{other}\": supported values: \"Exact\", \"NotOlderThan\", \"\""
-                    ),
-                ));
-            }
+            Some(other) => return unsupported_match(other, &["Exact", "NotOlderThan", ""]),
         };
         Ok(Self {
             label_selector: query.get("labelSelector").unwrap_or_default().to_owned(),
@@ -209,16 +188,12 @@ impl ListOptions {
         match (options.send_initial_events, options.version_match) {
             (Some(_), Some(VersionMatch::NotOlderThan)) | (None, None) => Ok(options),
             (Some(_), None) => forbidden(
-                "resourceVersionMatch",
+                MATCH,
                 "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
             ),
-            (Some(_), Some(VersionMatch::Exact)) => Err(invalid_option(
-                "FieldValueNotSupported",
-                "resourceVersionMatch",
-                "Unsupported value: \"Exact\": supported values: \"NotOlderThan\"".into(),
-            )),
+            (Some(_), Some(VersionMatch::Exact)) => unsupported_match("Exact", &["NotOlderThan"]),
             (None, Some(_)) => forbidden(
-                "resourceVersionMatch",
+                MATCH,
                 "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
             ),
         }
@@ -236,19 +211,19 @@ impl ListOptions {
         if options.version_match.is_some() {
             if options.resource_version.is_none() {
                 return forbidden(
-                    "resourceVersionMatch",
+                    MATCH,
                     "resourceVersionMatch is forbidden unless resourceVersion is provided",
                 );
             }
             if options.continue_token.is_some() {
                 return forbidden(
-                    "resourceVersionMatch",
+                    MATCH,
                     "resourceVersionMatch is forbidden when continue is provided",
                 );
             }
             if options.version_match == Some(VersionMatch::Exact) && options.resource_version == Some(0) {
                 return forbidden(
-                    "resourceVersionMatch",
+                    MATCH,
                     "resourceVersionMatch \"Exact\" is forbidden for resourceVersion \"0\"",
                 );
             }
@@ -264,11 +239,22 @@ impl ListOptions {
 
 fn forbidden<T>(field: &str, why: &str) -> Result<T, Status> {
     let message = format!("Forbidden: {why}");
-    Err(invalid_option("FieldValueForbidden", field, message))
+    Err(Status::invalid_option(
+        "ListOptions",
+        "FieldValueForbidden",
+        field,
+        message,
+    ))
 }
 
-fn invalid_option(reason: &'static str, field: &str, message: String) -> Status {
-    Status::invalid_option("ListOptions", reason, field, message)
+fn unsupported_match<T>(value: &str, supported: &[&str]) -> Result<T, Status> {
+    let value = format!("\"{value}\"");
+    Err(Status::unsupported_option(
+        "ListOptions",
+        MATCH,
+        &value,
+        supported,
+    ))
 }
 
 /// A resourceVersion; `None` when empty.

@@ -19,7 +19,7 @@ impl Extensions {
     /// Returns a node's reports.
     ///
     /// # Errors
-    /// 501 for an agent of an earlier release; another 5xx if the node does not answer.
+    /// A 5xx if the node does not answer.
     pub async fn activity(&self, node: &str, questions: &Questions) -> Result<Reports, Status> {
         let ask = async {
             let stream = self.dialer.node(node).await?;
@@ -31,16 +31,9 @@ impl Extensions {
             let (response, _connection) = connection::send_once(stream, request)
                 .await
                 .map_err(Status::internal)?;
-            match response.status().as_u16() {
-                200 => {}
-                404 | 405 => {
-                    return Err(Status::new(
-                        501,
-                        "NotImplemented",
-                        "the agent cannot hold connections",
-                    ));
-                }
-                code => return Err(Status::unavailable(format!("the node answered {code}"))),
+            let code = response.status().as_u16();
+            if code != 200 {
+                return Err(Status::unavailable(format!("the node answered {code}")));
             }
             let body = read_body(response.into_body(), (questions.len() + 1) * MAX_REPORT_BYTES);
             serde_json::from_slice(&body.await.map_err(Status::internal)?).map_err(Status::internal)

@@ -5,7 +5,8 @@ use std::{net::IpAddr, sync::Arc};
 
 use ipnet::IpNet;
 use serde_json::{Value, json};
-use skiff_formats::json::{entries, flag, list, text};
+use skiff_formats::json::{entries, list};
+use skiff_objects::PodFacts as _;
 use skiff_protocol::{
     ingress::identity::{Identity, STAND_INS},
     sleep::{Settings, Verdict},
@@ -16,9 +17,10 @@ use skiff_resources::{
     selector::LabelSelector,
 };
 use skiff_sleep_plan::{PodSample, Record};
-use skiff_store::{Range, key::prefix};
+use skiff_store::key::prefix;
 
 use crate::{
+    keyspace,
     status::Status,
     storage::{Storage, meta, sleep::annotation},
 };
@@ -117,8 +119,8 @@ fn admits_proxy(
     for pod in &STAND_INS {
         namespaces.extend(storage.try_peek("", "namespaces", "", pod.namespace)?);
     }
-    let resource = storage.any_version("networking.k8s.io", "ingressclasses");
-    let (_, classes) = storage.all(resource.ok_or_else(Status::no_such_path)?, "")?;
+    let resource = storage.built_in("networking.k8s.io", "ingressclasses")?;
+    let classes = storage.all(resource, "")?;
     let classes = Vec::from_iter(classes.iter().map(|class| Class::of(class)));
     Ok(samples.iter().any(|sample| {
         let facts = ProxyFacts {
@@ -137,7 +139,7 @@ fn admits_proxy(
 }
 
 fn running_pods(storage: &Storage, service: &Value) -> Result<Vec<PodSample>, Status> {
-    let pods = storage.any_version("", "pods").ok_or_else(Status::no_such_path)?;
+    let pods = storage.built_in("", "pods")?;
     let label = entries(service, "spec.selector")
         .next()
         .map(|(key, value)| format!(r#""{key}":{value}"#))
@@ -177,15 +179,12 @@ fn identities(storage: &Storage, client: Client<'_>) -> Result<Vec<Option<Arc<Va
     if !is_pod_address(storage, client)? {
         return Ok(possible);
     }
-    let pods = storage.pods_on(client.node, "").filter(|pod| {
-        !flag(pod, "spec.hostNetwork") && !matches!(text(pod, "status.phase"), "Succeeded" | "Failed")
-    });
+    let pods = storage
+        .pods_on(client.node, "")
+        .filter(|pod| !pod.uses_host_network() && !pod.has_ended());
     for pod in pods {
-        let addresses = list(&pod, "status.podIPs");
-        if addresses
-            .iter()
-            .any(|entry| text(entry, "ip").parse() == Ok(client.address))
-        {
+        let addresses = pod.ips();
+        if addresses.contains(&client.address) {
             return Ok(vec![Some(pod)]);
         }
         if addresses.is_empty() {
@@ -196,12 +195,9 @@ fn identities(storage: &Storage, client: Client<'_>) -> Result<Vec<Option<Arc<Va
 }
 
 fn read_scope(storage: &Storage, namespace: &str) -> Result<Scope, Status> {
-    let page = storage.store().range(&Range {
-        prefix: policy_prefix(Some(namespace)),
-        ..Range::default()
-    })?;
+    let entries = keyspace::entries(storage.store(), policy_prefix(Some(namespace)))?;
     let namespace = storage.try_peek("", "namespaces", "", namespace)?;
-    let policies = page.entries.iter().map(|entry| storage.parse(entry));
+    let policies = entries.iter().map(|entry| storage.parse(entry));
     Ok(Scope {
         namespace: namespace.ok_or_else(|| Status::unavailable("the namespace does not exist"))?,
         policies: policies.collect::<Result<_, _>>()?,

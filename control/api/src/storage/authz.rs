@@ -10,10 +10,12 @@ use skiff_auth::{
     node::{Graph, VOLUME_NODE_LABEL},
     rbac::Policy,
 };
+use skiff_formats::json::list;
+use skiff_objects::{PodFacts as _, containers};
 use skiff_protocol::ingress::nginx;
 use skiff_protocol::names::system_pod::{COREFILE_MAP, Part};
 use skiff_protocol::volume::MEMBER_PREFIX;
-use skiff_resources::{kinds::ingress, value::list};
+use skiff_resources::kinds::ingress;
 
 use crate::{
     request::RequestInfo,
@@ -53,7 +55,11 @@ impl Storage {
 
     /// Returns the name of the node that a user is, if that grants any rights.
     pub(crate) fn authorized_node<'a>(&self, user: &'a User) -> Option<&'a str> {
-        user.node().filter(|_| self.profile().has_node_authorizer)
+        if self.profile().has_node_authorizer {
+            user.node()
+        } else {
+            None
+        }
     }
 
     /// Refuses an update that would create the object, unless the user may also create it.
@@ -82,10 +88,8 @@ impl Storage {
         let _building = self.authorizer().building.lock();
         let mut objects = Vec::new();
         for plural in KINDS {
-            if let Some(resource) = self.resource(GROUP, "v1", plural) {
-                // RBAC only grants, so leaving out an unreadable role or binding permits nothing.
-                objects.extend(self.all(resource, "")?.1);
-            }
+            // RBAC only grants, so leaving out an unreadable role or binding permits nothing.
+            objects.extend(self.all(self.built_in(GROUP, plural)?, "")?);
         }
         let policy = Policy::build(objects.iter().map(|o| &**o));
         self.authorizer().policy.store(Arc::new(policy));
@@ -96,7 +100,7 @@ impl Storage {
     pub(crate) async fn follow_policy(&self) {
         let rows = KINDS
             .into_iter()
-            .filter_map(|plural| self.resource(GROUP, "v1", plural));
+            .filter_map(|plural| self.built_in(GROUP, plural).ok());
         let mut followers: Vec<_> = rows.map(|row| self.follow(row, |_| true)).collect();
         while !followers.is_empty() {
             let waits = followers.iter_mut().map(|f| Box::pin(f.next()));
@@ -175,7 +179,7 @@ impl Graph for Storage {
             // The claim of an ephemeral volume is named after the pod.
             return self
                 .pods_on(node, namespace)
-                .any(|pod| super::csi::claim_names(&pod).any(|claim| claim == name));
+                .any(|pod| pod.claim_names().any(|claim| claim == name));
         }
         self.specs_naming(node, namespace, name)
             .any(|spec| refers(&spec, resource, name))
@@ -189,7 +193,7 @@ impl Graph for Storage {
     fn pod_node(&self, namespace: &str, pod: &str) -> Option<String> {
         // A node may try to write the status of an absent pod. For an unreadable pod that write fails too.
         let pod = self.peek("", "pods", namespace, pod)?;
-        Some(meta::text(&pod, "spec.nodeName").to_owned())
+        Some(pod.node_name().to_owned())
     }
 
     fn stores(&self, node: &str, volume: &str) -> bool {
@@ -247,29 +251,29 @@ impl Graph for Storage {
 
 /// Whether a pod's spec mentions a Secret or ConfigMap of its namespace.
 fn refers(spec: &Value, resource: &str, name: &str) -> bool {
-    fn items(list: &Value) -> impl Iterator<Item = &Value> {
-        list.as_array().into_iter().flatten()
-    }
     let in_volumes = |kind: &str, field: &str| {
-        items(&spec["volumes"])
-            .flat_map(|v| std::iter::once(v).chain(items(&v["projected"]["sources"])))
+        list(spec, "volumes")
+            .iter()
+            .flat_map(|v| std::iter::once(v).chain(list(v, "projected.sources")))
             .any(|source| source[kind][field] == name || source[kind]["name"] == name)
     };
     let in_env = |from: &str, key: &str| {
-        ["containers", "initContainers", "ephemeralContainers"]
+        containers::LISTS
             .iter()
-            .flat_map(|list| items(&spec[*list]))
+            .flat_map(|field| list(spec, field))
             .any(|c| {
-                items(&c["envFrom"]).any(|e| e[from]["name"] == name)
-                    || items(&c["env"]).any(|e| e["valueFrom"][key]["name"] == name)
+                list(c, "envFrom").iter().any(|e| e[from]["name"] == name)
+                    || list(c, "env").iter().any(|e| e["valueFrom"][key]["name"] == name)
             })
     };
     match resource {
         "secrets" => {
             in_volumes("secret", "secretName")
                 || in_env("secretRef", "secretKeyRef")
-                || items(&spec["imagePullSecrets"]).any(|s| s["name"] == name)
-                || items(&spec["volumes"]).any(|v| v["csi"]["nodePublishSecretRef"]["name"] == name)
+                || list(spec, "imagePullSecrets").iter().any(|s| s["name"] == name)
+                || list(spec, "volumes")
+                    .iter()
+                    .any(|v| v["csi"]["nodePublishSecretRef"]["name"] == name)
         }
         "configmaps" => in_volumes("configMap", "name") || in_env("configMapRef", "configMapKeyRef"),
         _ => false,

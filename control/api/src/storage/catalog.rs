@@ -96,7 +96,7 @@ pub(super) struct CurrentCatalog {
 
 impl Default for CurrentCatalog {
     fn default() -> Self {
-        let latest = Emulation::of(KubernetesVersion::LATEST);
+        let latest = Emulation::for_version(KubernetesVersion::LATEST);
         let catalog = Arc::new(Catalog::new(0, latest, Vec::new()));
         Self {
             current: ArcSwap::new(catalog.clone()),
@@ -119,28 +119,29 @@ impl CurrentCatalog {
     }
 
     pub(super) fn replace_emulation(&self, emulation: &'static Emulation) {
-        self.changes.send_if_modified(|catalog| {
-            if catalog.emulation.version() == emulation.version() {
-                return false;
-            }
-            let custom = catalog.custom.clone();
-            *catalog = Arc::new(Catalog::new(catalog.generation + 1, emulation, custom));
-            self.current.store(catalog.clone());
-            true
+        self.replace(|old| {
+            (old.emulation.version() != emulation.version()).then(|| (emulation, old.custom.clone()))
         });
     }
 
     pub(super) fn replace_custom(&self, custom: Vec<Arc<Resource>>) {
-        self.changes.send_if_modified(|catalog| {
-            if catalog
+        self.replace(|old| {
+            let is_same = old
                 .custom
                 .iter()
                 .map(Arc::as_ptr)
-                .eq(custom.iter().map(Arc::as_ptr))
-            {
+                .eq(custom.iter().map(Arc::as_ptr));
+            (!is_same).then_some((old.emulation, custom))
+        });
+    }
+
+    /// Publishes a catalog with the parts that `change` returns, if any.
+    fn replace(&self, change: impl FnOnce(&Catalog) -> Option<(&'static Emulation, Vec<Arc<Resource>>)>) {
+        self.changes.send_if_modified(|catalog| {
+            let Some((emulation, custom)) = change(catalog) else {
                 return false;
-            }
-            *catalog = Arc::new(Catalog::new(catalog.generation + 1, catalog.emulation, custom));
+            };
+            *catalog = Arc::new(Catalog::new(catalog.generation + 1, emulation, custom));
             self.current.store(catalog.clone());
             true
         });

@@ -207,7 +207,7 @@ impl Codec {
         let plain = self.plain(entry, revision)?;
         let value = Arc::new(parse_stored(&plain)?);
         // The entry of a custom object differs with the version in which it is read.
-        if Location::of(&entry.key).is_some_and(|at| at.built_in().is_some()) {
+        if Location::parse(&entry.key).is_some_and(|at| at.built_in().is_some()) {
             self.parsed
                 .put(entry.key.clone(), revision, &value, plain.len(), Origin::Read);
         }
@@ -271,7 +271,7 @@ fn verify(key: &[u8], json: &[u8]) -> Result<(), DecodeError> {
 
 /// Returns the type that is stored under `key`, if the JSON starts like it.
 fn stored_type(key: &[u8], json: &[u8]) -> Result<Option<Type>, DecodeError> {
-    let at = Location::of(key).ok_or(DecodeError::UnknownResource)?;
+    let at = Location::parse(key).ok_or(DecodeError::UnknownResource)?;
     let Some(resource) = at.built_in() else {
         return custom_type(at.group, json).map(Some);
     };
@@ -342,8 +342,8 @@ pub(super) fn layout(object: &Value) -> (Bytes, u32) {
         field_into(&mut out, key, value);
     }
     out.push(b'}');
-    let front = ["apiVersion", "kind", "metadata"];
-    for (key, value) in top.iter().filter(|(key, _)| !front.contains(&key.as_str())) {
+    let leading = ["apiVersion", "kind", "metadata"];
+    for (key, value) in top.iter().filter(|(key, _)| !leading.contains(&key.as_str())) {
         field_into(&mut out, key, value);
     }
     out.push(b'}');

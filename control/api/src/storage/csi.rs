@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use skiff_formats::json::{has, list, text};
+use skiff_objects::PodFacts as _;
 
 use super::{Storage, meta};
 
@@ -14,16 +15,6 @@ const NODE_SECRETS: [&str; 3] = [
     "nodePublishSecretRef",
     "nodeExpandSecretRef",
 ];
-
-/// Returns the names of a pod's claims, including those of its ephemeral volumes.
-pub(super) fn claim_names(pod: &Value) -> impl Iterator<Item = String> {
-    list(pod, "spec.volumes").iter().filter_map(|volume| {
-        if has(volume, "ephemeral") {
-            return Some(format!("{}-{}", meta::name(pod), text(volume, "name")));
-        }
-        Some(volume["persistentVolumeClaim"]["claimName"].as_str()?.to_owned())
-    })
-}
 
 impl Storage {
     /// Returns the CSI volume of a claim. The volume must name the claim too, because a tenant can put any
@@ -37,7 +28,8 @@ impl Storage {
     }
 
     fn csi_volumes(&self, pod: &Value) -> impl Iterator<Item = Arc<Value>> {
-        claim_names(pod).filter_map(|name| self.csi_volume(meta::namespace(pod), &name))
+        pod.claim_names()
+            .filter_map(|name| self.csi_volume(meta::namespace(pod), &name))
     }
 
     /// Whether a PersistentVolume of a pod on `node` needs this Secret there. The pod may be in another

@@ -16,7 +16,16 @@ pub struct Target<'a> {
     pub name: &'a str,
 }
 
-impl Target<'_> {
+impl<'a> Target<'a> {
+    /// Names an object. `namespace` is empty for cluster scope.
+    pub fn new(resource: &'a Resource, namespace: &'a str, name: &'a str) -> Self {
+        Self {
+            resource,
+            namespace,
+            name,
+        }
+    }
+
     pub(crate) fn key(&self) -> Bytes {
         key(self.resource, self.namespace, self.name)
     }

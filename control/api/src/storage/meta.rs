@@ -10,10 +10,13 @@ pub(crate) fn new_uid() -> String {
         .to_string()
 }
 
-/// Whether `status.conditions` has a condition of this type and status.
-pub(crate) fn has_condition(object: &Value, kind: &str, status: &str) -> bool {
-    let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
-    conditions.any(|condition| condition["type"] == kind && condition["status"] == status)
+/// Gives a pod a condition that begins now, in place of any other of its type.
+pub(crate) fn set_pod_condition(pod: &mut Value, mut condition: Value) {
+    condition["lastProbeTime"] = Value::Null;
+    condition["lastTransitionTime"] = rfc3339(now()).into();
+    let conditions = child_list(child(pod, "status"), "conditions");
+    conditions.retain(|other| other["type"] != condition["type"]);
+    conditions.push(condition);
 }
 
 /// The metadata that the server owns. No update and no mutating admission may change it.
@@ -52,6 +55,13 @@ pub(crate) fn uid(object: &Value) -> &str {
     text(object, "metadata.uid")
 }
 
+/// Returns an annotation; empty if it is absent.
+pub(crate) fn annotation<'a>(object: &'a Value, key: &str) -> &'a str {
+    object["metadata"]["annotations"][key]
+        .as_str()
+        .unwrap_or_default()
+}
+
 /// Returns `metadata`, creating it if absent.
 pub(crate) fn metadata(object: &mut Value) -> &mut Map<String, Value> {
     child(object, "metadata")
@@ -87,10 +97,7 @@ pub(crate) fn child<'a>(object: &'a mut Value, key: &str) -> &'a mut Map<String,
     if !object.is_object() {
         *object = Value::Object(Map::new());
     }
-    let map = object
-        .as_object_mut()
-        .unwrap_or_else(|| unreachable!("made an object above"));
-    let field = map.entry(key).or_insert_with(|| Value::Object(Map::new()));
+    let field = &mut object[key];
     if !field.is_object() {
         *field = Value::Object(Map::new());
     }
@@ -99,11 +106,20 @@ pub(crate) fn child<'a>(object: &'a mut Value, key: &str) -> &'a mut Map<String,
         .unwrap_or_else(|| unreachable!("made an object above"))
 }
 
+/// Returns a list-valued field, creating it if absent.
+pub(crate) fn child_list<'a>(object: &'a mut Map<String, Value>, key: &str) -> &'a mut Vec<Value> {
+    let field = object.entry(key).or_insert(Value::Null);
+    if !field.is_array() {
+        *field = Value::Array(Vec::new());
+    }
+    field
+        .as_array_mut()
+        .unwrap_or_else(|| unreachable!("made a list above"))
+}
+
 /// Whether deletion has begun.
 pub(crate) fn deleting(object: &Value) -> bool {
-    object["metadata"]
-        .get("deletionTimestamp")
-        .is_some_and(|v| !v.is_null())
+    !object["metadata"]["deletionTimestamp"].is_null()
 }
 
 /// `metadata.finalizers`.

@@ -50,9 +50,9 @@ pub(crate) use outline::Selection;
 pub(crate) use pod_index::selected_node;
 pub(crate) use read::narrowed;
 pub use seal::DATA_KEYS_PREFIX;
-pub(crate) use seal::plain;
 pub use version::VersionError;
 
+pub(crate) use crate::keyspace::plain;
 use crate::{
     front_proxy::FrontProxy,
     metrics::Metrics,
@@ -90,7 +90,7 @@ impl Storage {
         store.set_index(pod_index::definition());
         let catalog = CurrentCatalog::default();
         let served = catalog.subscribe();
-        let inner = Inner {
+        let inner = Arc::new(Inner {
             store,
             codec,
             tokens,
@@ -102,10 +102,8 @@ impl Storage {
             converter: OnceLock::new(),
             authorizer: Authorizer::default(),
             redacted_nodes: NodeCache::default(),
-        };
-        Self {
-            inner: Arc::new(inner),
-        }
+        });
+        Self { inner }
     }
 
     /// The resources that are served now.
@@ -131,15 +129,14 @@ impl Storage {
         }
     }
 
-    /// A built-in resource. The [`catalog`](Self::catalog) has the custom ones too.
-    pub fn resource(&self, group: &str, version: &str, plural: &str) -> Option<&'static Resource> {
-        skiff_resources::find(group, version, plural)
-    }
-
-    /// A built-in resource in its preferred version.
-    pub fn any_version(&self, group: &str, plural: &str) -> Option<&'static Resource> {
+    /// A built-in resource in its preferred version. The [`catalog`](Self::catalog) has the custom ones too.
+    ///
+    /// # Errors
+    /// 404 if there is none.
+    pub fn built_in(&self, group: &str, plural: &str) -> Result<&'static Resource, Status> {
         let mut rows = skiff_resources::table().iter().map(Arc::as_ref);
         rows.find(|row| row.is(group, plural))
+            .ok_or_else(Status::no_such_path)
     }
 
     /// The built-in resource of a kind.
@@ -244,7 +241,7 @@ impl Storage {
         namespace: &str,
         name: &str,
     ) -> Result<Option<Arc<Value>>, Status> {
-        let row = self.any_version(group, plural);
+        let row = self.built_in(group, plural).ok();
         let entry = row.and_then(|row| self.store().get(&key(row, namespace, name)));
         entry.map(|entry| self.parse(&entry)).transpose()
     }

@@ -8,10 +8,11 @@ use std::sync::{Arc, LazyLock};
 use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde_json::Value;
+use skiff_objects::PodFacts as _;
 use skiff_resources::Resource;
 use skiff_store::{Entry, IndexDefinition, key::prefix};
 
-use super::{Storage, meta};
+use super::Storage;
 use crate::selector::Selector;
 
 /// Stored JSON has no spaces between its parts.
@@ -80,6 +81,6 @@ impl Storage {
         let pods = self
             .entries_on(node, namespace)
             .filter_map(|entry| self.parse(&entry).ok());
-        pods.filter(move |pod| meta::text(pod, "spec.nodeName") == node)
+        pods.filter(move |pod| pod.node_name() == node)
     }
 }

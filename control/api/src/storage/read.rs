@@ -44,7 +44,7 @@ struct Continue {
     rv: i64,
     /// The key after which to resume, relative to the prefix.
     start: String,
-    /// The time of the first page, in seconds since the epoch. Tokens of earlier releases have none.
+    /// The time of the first page, in seconds since the epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     since: Option<i64>,
 }
@@ -81,11 +81,7 @@ impl Storage {
     /// 404; 504 when `at_least` lies in the future.
     pub async fn get(&self, target: &Target<'_>, at_least: Option<Revision>) -> Result<Object, Status> {
         self.fresh(at_least).await?;
-        let entry = self
-            .store()
-            .get(&target.key())
-            .ok_or_else(|| Status::not_found(target.resource, target.name))?;
-        let entry = self.presented(target.resource, entry).await?;
+        let entry = self.presented(target.resource, self.entry(target)?).await?;
         let bytes = match self.codec().bytes(target.resource, &entry, entry.mod_revision) {
             Err(_) if earlier_releases::is_readable_alone(target.resource, &entry) => entry.value.clone(),
             read => read?,
@@ -99,11 +95,13 @@ impl Storage {
     /// See [`Storage::get`].
     pub async fn get_value(&self, target: &Target<'_>) -> Result<Arc<Value>, Status> {
         self.fresh(None).await?;
-        let entry = self
-            .store()
-            .get(&target.key())
-            .ok_or_else(|| Status::not_found(target.resource, target.name))?;
-        self.parse(&self.presented(target.resource, entry).await?)
+        self.parse(&self.presented(target.resource, self.entry(target)?).await?)
+    }
+
+    /// Returns the entry of an object as this member has it, or 404.
+    pub(crate) fn entry(&self, target: &Target<'_>) -> Result<Entry, Status> {
+        let entry = self.store().get(&target.key());
+        entry.ok_or_else(|| Status::not_found(target.resource, target.name))
     }
 
     /// Every object of a resource in a namespace (empty: everywhere), parsed. The read is linearizable.
@@ -265,7 +263,8 @@ impl Storage {
                 }
                 let Ok(bytes) = self.codec().bytes(resource, &entry, entry.mod_revision) else {
                     range.after = Some(entry.key.clone());
-                    if Location::of(&entry.key).is_some_and(|at| selector.may_match(at.namespace, at.name)) {
+                    if Location::parse(&entry.key).is_some_and(|at| selector.may_match(at.namespace, at.name))
+                    {
                         unreadable.push(entry);
                     }
                     continue;
@@ -338,14 +337,10 @@ impl Storage {
 
     /// Returns every readable object of a resource as applied here, parsed. The codec reports the others.
     /// Use [`all_or_error`](Self::all_or_error) where a missing object would permit something.
-    pub(crate) fn all(
-        &self,
-        resource: &Resource,
-        namespace: &str,
-    ) -> Result<(Revision, Vec<Arc<Value>>), Status> {
+    pub(crate) fn all(&self, resource: &Resource, namespace: &str) -> Result<Vec<Arc<Value>>, Status> {
         let page = self.scan(prefix(resource, namespace))?;
         let values = page.entries.iter().filter_map(|entry| self.parse(entry).ok());
-        Ok((page.revision, values.collect()))
+        Ok(values.collect())
     }
 
     /// Returns every object as [`all`](Self::all) does, but fails on an unreadable one. Checks need this,

@@ -18,14 +18,17 @@ use std::collections::HashMap;
 use aes_gcm::Aes256Gcm;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use parking_lot::Mutex;
-use skiff_store::{Compare, Entry, Op, Range, Store, Txn};
+use skiff_store::{Compare, Entry, Op, Store, Txn};
 
 use super::{
     Storage,
     file_key::{FileKeys, Key, cipher, close, open},
     prefix,
 };
-use crate::status::Status;
+use crate::{
+    keyspace::{self, plain},
+    status::Status,
+};
 
 const BY_FILE: u8 = 1;
 const BY_NUMBER: u8 = 2;
@@ -156,13 +159,6 @@ fn key_of(number: u32) -> Bytes {
     format!("{DATA_KEYS_PREFIX}{number}").into()
 }
 
-pub(crate) fn plain(bytes: impl Into<Bytes>) -> skiff_store::Value {
-    skiff_store::Value {
-        bytes: bytes.into(),
-        revision_at: None,
-    }
-}
-
 impl Storage {
     /// Seals a value for all members, with the file key. Opening it takes the same `name`.
     ///
@@ -252,17 +248,11 @@ impl Storage {
     /// Seals all secrets with the newest key, which has this number. Those whose key is lost stay as they
     /// are.
     async fn seal_secrets(&self, number: u32) -> Result<usize, Status> {
-        let secrets = self
-            .resource("", "v1", "secrets")
-            .ok_or_else(Status::no_such_path)?;
-        let range = Range {
-            prefix: prefix(secrets, ""),
-            ..Range::default()
-        };
+        let secrets = self.built_in("", "secrets")?;
         let mut count = 0;
         for _ in 0..PASSES {
             self.fresh(None).await?;
-            let mut entries = self.store().range(&range)?.entries;
+            let mut entries = self.scan(prefix(secrets, ""))?.entries;
             entries.retain(|entry| parse(&entry.value).is_none_or(|(key, _)| key < number));
             let left = entries.len();
             let read = |entry: Entry| self.parse(&entry).ok().map(|object| (entry, object));
@@ -278,12 +268,14 @@ impl Storage {
             }
             for (entry, object) in old {
                 let value = self.codec().encode(secrets, &entry.key, &object)?;
-                let txn = Txn {
-                    compare: vec![Compare::At(entry.key.clone(), entry.mod_revision)],
-                    ops: vec![Op::Put(entry.key.clone(), value)],
-                };
-                match self.store().commit(txn).await {
-                    Ok(_) => count += 1,
+                match keyspace::commit(
+                    self.store(),
+                    Some(keyspace::unchanged(&entry)),
+                    Op::Put(entry.key.clone(), value),
+                )
+                .await
+                {
+                    Ok(()) => count += 1,
                     // The Secret was written concurrently, and the next pass retries it.
                     Err(skiff_store::Error::Conflict { .. }) => {}
                     Err(error) => return Err(error.into()),

@@ -97,7 +97,10 @@ pub(crate) fn restore(resource: &Resource, object: &mut Value) {
 
 /// Returns the saved replicas of a workload that has none now.
 pub(crate) fn replicas_to_restore(resource: &Resource, object: &Value) -> Option<i32> {
-    saved_replicas(object).filter(|_| matches!(replicas(resource, object), None | Some(0)))
+    match replicas(resource, object) {
+        None | Some(0) => saved_replicas(object),
+        Some(_) => None,
+    }
 }
 
 /// Undoes [`suspend`] as [`restore`] does, with `count` in place of the saved replicas.

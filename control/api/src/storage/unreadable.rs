@@ -60,7 +60,7 @@ pub(crate) struct Location<'a> {
 }
 
 impl<'a> Location<'a> {
-    pub(crate) fn of(key: &'a [u8]) -> Option<Self> {
+    pub(crate) fn parse(key: &'a [u8]) -> Option<Self> {
         let mut parts = str::from_utf8(key)
             .ok()?
             .strip_prefix("/registry/")?
@@ -83,11 +83,7 @@ impl<'a> Location<'a> {
     }
 
     pub(crate) fn target(&self, resource: &'a Resource) -> Target<'a> {
-        Target {
-            resource,
-            namespace: self.namespace,
-            name: self.name,
-        }
+        Target::new(resource, self.namespace, self.name)
     }
 
     fn qualified_name(&self) -> String {
@@ -100,7 +96,7 @@ impl<'a> Location<'a> {
 
 /// The error for reading the object under `key`.
 pub(crate) fn error(key: &[u8], why: &str) -> Status {
-    let message = match Location::of(key) {
+    let message = match Location::parse(key) {
         Some(at) => {
             let resource = format!("{}.{}", at.plural, at.group);
             let resource = resource.trim_end_matches('.');
@@ -119,7 +115,7 @@ pub(crate) fn error(key: &[u8], why: &str) -> Status {
 
 /// The warning of a list that has left these entries out.
 pub(crate) fn warning(entries: &[Entry]) -> Option<String> {
-    let locations = entries.iter().filter_map(|entry| Location::of(&entry.key));
+    let locations = entries.iter().filter_map(|entry| Location::parse(&entry.key));
     let names: Vec<String> = locations.take(MAX_NAMED).map(|at| at.qualified_name()).collect();
     let more = match entries.len().saturating_sub(MAX_NAMED) {
         0 => String::new(),
@@ -163,7 +159,7 @@ fn uid_in(json: &[u8]) -> Option<Cow<'_, str>> {
 /// Stands for an unreadable object where it must not be taken for absent: its type, name, revision and, if
 /// legible, uid.
 pub(crate) fn placeholder(resource: &Resource, entry: &Entry) -> Option<Value> {
-    let at = Location::of(&entry.key)?;
+    let at = Location::parse(&entry.key)?;
     let resource = at.built_in().unwrap_or(resource);
     let mut object = json!({
         "apiVersion": api_version_of(resource),

@@ -15,7 +15,7 @@ const SLACK: usize = 4096;
 const MAX_PROPOSED: usize = 256;
 const MAX_PROPOSED_BYTES: usize = 8 << 10;
 
-/// Verdicts by a keyed hash of the object's key. Losing one only costs another verification.
+/// Results by a keyed hash of the object's key. Losing one only costs another verification.
 #[derive(Default)]
 pub(crate) struct VerificationCache {
     hasher: RandomState,

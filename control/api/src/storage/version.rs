@@ -6,10 +6,10 @@
 
 use bytes::Bytes;
 use skiff_schema::KubernetesVersion;
-use skiff_store::{Compare, Op, Txn};
+use skiff_store::Op;
 
 use super::{Storage, plain};
-use crate::{emulation::Emulation, status::Status};
+use crate::{emulation::Emulation, keyspace, status::Status};
 
 const KEY: Bytes = Bytes::from_static(b"/skiff/emulated-version");
 
@@ -70,15 +70,13 @@ impl Storage {
                 tracing::warn!(%wanted, %current, "ignoring --emulated-version, which is below the cluster's");
             }
             (Some(wanted), _) if record.is_none() || current != Some(wanted) => {
-                let unchanged = match record {
-                    Some(entry) => Compare::At(KEY, entry.mod_revision),
-                    None => Compare::Absent(KEY),
-                };
-                let txn = Txn {
-                    compare: vec![unchanged],
-                    ops: vec![Op::Put(KEY, plain(wanted.to_string()))],
-                };
-                self.store().commit(txn).await?;
+                let unchanged = keyspace::unchanged_or_absent(KEY, record.as_ref());
+                keyspace::commit(
+                    self.store(),
+                    Some(unchanged),
+                    Op::Put(KEY, plain(wanted.to_string())),
+                )
+                .await?;
             }
             _ => {}
         }
@@ -106,23 +104,17 @@ impl Storage {
     fn cluster_version(&self) -> Result<Option<KubernetesVersion>, VersionError> {
         if let Some(entry) = self.store().get(&KEY) {
             let text = String::from_utf8_lossy(&entry.value);
-            return match text.parse() {
-                Ok(version) => Ok(Some(version)),
-                Err(_) => Err(VersionError::Unknown(text.into_owned())),
-            };
+            let version = text
+                .parse()
+                .map_err(|_| VersionError::Unknown(text.to_string()))?;
+            return Ok(Some(version));
         }
-        if self
-            .store()
-            .count(&skiff_store::key::prefix("", "namespaces", None))
-            == 0
-        {
-            return Ok(None);
-        }
-        Ok(Some(KubernetesVersion::LATEST))
+        let namespaces = skiff_store::key::prefix("", "namespaces", None);
+        Ok((self.store().count(&namespaces) > 0).then_some(KubernetesVersion::LATEST))
     }
 
     fn serve_version(&self, version: Option<KubernetesVersion>) {
-        let emulation = Emulation::of(version.unwrap_or(KubernetesVersion::LATEST));
+        let emulation = Emulation::for_version(version.unwrap_or(KubernetesVersion::LATEST));
         self.inner.catalog.replace_emulation(emulation);
     }
 }

@@ -132,11 +132,7 @@ impl TokenCache {
 
 /// Whether an object's `deletionTimestamp` is older than the leeway. One that does not parse counts as old.
 fn is_past_deletion(object: &Value, now: i64) -> bool {
-    if !meta::deleting(object) {
-        return false;
-    }
-    match meta::text(object, "metadata.deletionTimestamp").parse::<jiff::Timestamp>() {
-        Ok(deleted) => deleted.as_second() + DELETION_LEEWAY_SECONDS < now,
-        Err(_) => true,
-    }
+    let deleted = meta::text(object, "metadata.deletionTimestamp");
+    let is_recent = |deleted: jiff::Timestamp| deleted.as_second() + DELETION_LEEWAY_SECONDS >= now;
+    meta::deleting(object) && !deleted.parse().is_ok_and(is_recent)
 }

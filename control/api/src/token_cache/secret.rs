@@ -9,7 +9,8 @@ use skiff_resources::Part;
 use skiff_tasks::shares::{Backlog, Cache, Limits};
 
 use crate::{
-    registry::{self, Patch, PatchFormat, Registry, Target},
+    RequestContext,
+    registry::{Patch, Registry, Target},
     status::Status,
     storage::meta,
 };
@@ -111,21 +112,13 @@ async fn write_or_log(registry: &Registry, used: Use) {
 }
 
 async fn write(registry: &Registry, used: &Use) -> Result<(), Status> {
-    let secrets = registry.any_version("", "secrets");
-    let target = Target {
-        resource: secrets.ok_or_else(Status::no_such_path)?,
-        namespace: &used.namespace,
-        name: &used.name,
-    };
+    let secrets = registry.built_in("", "secrets")?;
+    let target = Target::new(secrets, &used.namespace, &used.name);
     // The UID keeps the label off a newer Secret of the same name.
     let change = json!({"metadata": {"uid": used.uid, "labels": {LAST_USED: used.date}}});
-    let patch = Patch {
-        format: PatchFormat::Merge,
-        body: change.to_string().into(),
-        force: false,
-    };
+    let patch = Patch::merge(&change);
     registry
-        .patch(&registry::own_context(), &target, Part::Main, &patch)
+        .patch(&RequestContext::server(), &target, Part::Main, &patch)
         .await?;
     Ok(())
 }

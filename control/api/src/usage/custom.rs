@@ -6,11 +6,8 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use serde_json::{Value, json};
-use skiff_resources::{
-    quantity::Quantity,
-    selector::LabelSelector,
-    value::{list, text},
-};
+use skiff_objects::{Conditions as _, PodFacts as _};
+use skiff_resources::{quantity::Quantity, selector::LabelSelector};
 
 use super::{
     Usage, is_unreachable, not_found,
@@ -121,11 +118,8 @@ async fn collect<R: Report>(
 }
 
 fn must_report(node: &Value) -> bool {
-    list(node, "status.conditions").iter().any(|condition| {
-        let since = text(condition, "lastTransitionTime").parse::<jiff::Timestamp>();
-        let is_new = since.is_ok_and(|since| meta::now() - since.as_second() < NEW_NODE_SECONDS);
-        condition["type"] == "Ready" && condition["status"] == "True" && !is_new
-    })
+    let since = node.ready_since();
+    node.is_ready() && since.is_none_or(|since| meta::now() - since.as_second() >= NEW_NODE_SECONDS)
 }
 
 fn find(info: &RequestInfo) -> Result<Metric, Status> {
@@ -158,11 +152,14 @@ fn values<R>(
     let window = window.ok_or_else(|| Status::unavailable("no node has reported its traffic"))?;
     let value = |object: &Arc<Value>| {
         let subjects = subjects(&info.resource, object);
+        if subjects.is_empty() {
+            return None;
+        }
         let measured = spans
             .values()
             .flat_map(|span| subjects.iter().filter_map(move |subject| measure(span, subject)));
         let sum = measured.reduce(|sum, value| sum + value);
-        let sum = sum.or(unlisted.filter(|_| !subjects.is_empty()))?;
+        let sum = sum.or(unlisted)?;
         Some(item(info, object, sum, window))
     };
     Ok(objects.iter().filter_map(value).collect())
@@ -175,14 +172,12 @@ fn subjects(resource: &str, object: &Value) -> Vec<Subject> {
         INGRESSES => vec![Subject::Ingress(key)],
         SERVICES => vec![Subject::Service(key)],
         // A finished pod keeps its addresses in its status, although another pod may have them.
-        _ if text(object, "status.phase") != "Running" => Vec::new(),
-        _ => {
-            let addresses = list(object, "status.podIPs").iter();
-            let addresses = addresses.filter_map(|entry| text(entry, "ip").parse().ok());
-            addresses
-                .map(|ip| Subject::Backend(namespace.to_owned(), ip))
-                .collect()
-        }
+        _ if object.phase() != "Running" => Vec::new(),
+        _ => object
+            .ips()
+            .into_iter()
+            .map(|ip| Subject::Backend(namespace.to_owned(), ip))
+            .collect(),
     }
 }
 

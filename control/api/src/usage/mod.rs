@@ -21,9 +21,10 @@ use crate::{
     request::{Call, RequestInfo, query::Query},
     response::Body,
     status::Status,
-    storage::{Storage, meta},
+    storage::Storage,
 };
 use scrape::Scraper;
+use skiff_objects::Conditions as _;
 
 /// The priority in discovery that metrics-server and prometheus-adapter register.
 const GROUP_PRIORITY: i64 = 100;
@@ -138,14 +139,9 @@ impl Usage {
         name: &str,
         query: &Query,
     ) -> Result<Vec<Arc<Value>>, Status> {
-        let resource = self.storage.any_version(group, plural);
-        let resource = resource.ok_or_else(Status::no_such_path)?;
+        let resource = self.storage.built_in(group, plural)?;
         if !name.is_empty() {
-            let target = Target {
-                resource,
-                namespace,
-                name,
-            };
+            let target = Target::new(resource, namespace, name);
             return Ok(vec![self.storage.get_value(&target).await?]);
         }
         let options = ListOptions {
@@ -162,7 +158,7 @@ impl Usage {
 
 /// Whether a node has stopped sending heartbeats. Asking it would only wait for the timeout.
 fn is_unreachable(node: &Value) -> bool {
-    meta::has_condition(node, "Ready", "Unknown")
+    node.has_condition("Ready", "Unknown")
 }
 
 fn not_found(message: String) -> Status {

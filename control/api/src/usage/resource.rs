@@ -7,6 +7,7 @@ use std::{
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use skiff_objects::PodFacts as _;
 use skiff_resources::value::{list, text};
 
 use super::{Usage, is_unreachable, not_found, scrape::Report};
@@ -128,7 +129,7 @@ pub(super) async fn read(usage: &Usage, info: &RequestInfo, query: &Query) -> Re
     };
     let node_field = if is_pod { "spec.nodeName" } else { "metadata.name" };
     let mut objects = usage.select(("", &info.resource), namespace, name, query).await?;
-    objects.retain(|object| !matches!(text(object, "status.phase"), "Succeeded" | "Failed"));
+    objects.retain(|object| !object.has_ended());
     let nodes: BTreeSet<&str> = objects.iter().map(|object| text(object, node_field)).collect();
     let is_reachable = |name: &&str| {
         let node = usage.storage.peek("", "nodes", "", name);

@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use http::{Request, StatusCode, header};
+use http::{Request, header};
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::Instant};
 
@@ -38,11 +38,6 @@ pub(super) trait Report: Sized + Send + Sync + 'static {
     const IS_CUMULATIVE: bool;
 
     fn parse(json: &[u8]) -> serde_json::Result<Self>;
-
-    /// The report of a node that does not have the path; `None` if that is a failure.
-    fn absent() -> Option<Self> {
-        None
-    }
 }
 
 /// The latest report of a node, and an earlier one. They are the same unless the report is cumulative.
@@ -170,11 +165,6 @@ impl<R: Report> Scraper<R> {
             .header(header::HOST, "node")
             .body(Body::empty())?;
         let (response, _connection) = skiff_http::connection::send_once(stream, request).await?;
-        if response.status() == StatusCode::NOT_FOUND
-            && let Some(report) = R::absent()
-        {
-            return Ok(report);
-        }
         if !response.status().is_success() {
             return Err(format!("the node answered {}", response.status()).into());
         }

@@ -111,11 +111,6 @@ impl Report for Requests {
     const MAX_AGE: Duration = Connections::MAX_AGE;
     const IS_CUMULATIVE: bool = true;
 
-    /// A 0.1.0 agent has no Ingress.
-    fn absent() -> Option<Self> {
-        Some(Self::default())
-    }
-
     fn parse(json: &[u8]) -> serde_json::Result<Self> {
         #[derive(Deserialize)]
         struct Document {

@@ -73,7 +73,9 @@ impl Form {
         let mut entries = Vec::new();
         for event in events {
             entries.push(&mut event.entry);
-            entries.extend(event.previous.as_mut().filter(|_| !self.selector.is_empty()));
+            if !self.selector.is_empty() {
+                entries.extend(event.previous.as_mut());
+            }
         }
         self.storage.present(&self.resource, entries).await
     }
@@ -119,7 +121,7 @@ impl Form {
                         let may_match = |at: Location<'_>| self.selector.may_match(at.namespace, at.name);
                         event.deleted
                             && self.resource.is("", "pods")
-                            && Location::of(&entry.key).is_some_and(may_match)
+                            && Location::parse(&entry.key).is_some_and(may_match)
                     }
                 }
             });

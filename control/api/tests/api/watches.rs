@@ -59,7 +59,7 @@ fn expected(form: usize, first: usize) -> Vec<(String, usize)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_many_watchers_that_share_what_they_see_each_sees_every_change_once_and_in_order()
+async fn each_of_many_watchers_that_share_what_they_see_sees_every_change_once_and_in_order()
 -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let client = cluster.admin()?;
@@ -143,7 +143,7 @@ async fn a_follower_is_told_of_what_it_wants_until_it_is_so_no_more() -> anyhow:
     }
     change(&client, 3).await?;
     let registry = cluster.server.registry();
-    let maps = registry.resource("", "v1", "configmaps").expect("a row");
+    let maps = registry.built_in("", "configmaps").expect("a row");
     let mut follower = registry.follow(maps, |json| json.contains(r#""half":"1""#));
     let mut next = async || {
         let changes = follower.next().await.expect("the store is open");

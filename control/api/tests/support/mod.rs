@@ -183,8 +183,21 @@ impl Cluster {
     }
 
     pub fn identity(&self, name: &str, groups: &[&str]) -> anyhow::Result<Identity> {
-        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+        self.issue(CertificateParams::default(), name, groups)
+    }
+
+    /// Returns a node's certificate with the validity by which a server recognizes that of an agent.
+    pub fn agent_identity(&self, node: &str) -> anyhow::Result<Identity> {
+        let start = std::time::SystemTime::now() - std::time::Duration::from_secs(60);
+        let validity = std::time::Duration::from_secs(skiff_auth::authn::NODE_VALIDITY.unsigned_abs());
         let mut params = CertificateParams::default();
+        params.not_before = start.into();
+        params.not_after = (start + validity).into();
+        self.issue(params, &format!("system:node:{node}"), &["system:nodes"])
+    }
+
+    fn issue(&self, mut params: CertificateParams, name: &str, groups: &[&str]) -> anyhow::Result<Identity> {
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);
         for group in groups {

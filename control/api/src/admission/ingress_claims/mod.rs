@@ -2,8 +2,9 @@
 //!
 //! A claim is a host, path, default backend or default certificate that an Ingress asks for. Its rank is a
 //! time, and the earliest rank wins. The record is the annotation that holds the ranks
-//! (`skiff_protocol::ingress::claims`). An Ingress without a rival gets no record, and no clock is involved.
-//! Ingresses of all classes take part, because an administrator may hand any class to the nodes later.
+//! (`skiff_protocol::ingress::claims`). An Ingress without a conflict gets no record, and no clock is
+//! involved. Ingresses of all classes take part, because an administrator may hand any class to the nodes
+//! later.
 
 mod routes;
 mod size;
@@ -87,8 +88,8 @@ impl IngressClaims {
         if !new.is_empty() {
             // This member may not have applied the claim of another namespace yet.
             storage.fresh(None).await?;
-            let rivals = self.holders_outside(storage, attributes.namespace)?;
-            let mut ranks = ranks_behind(&rivals, &new, created(old.unwrap_or(object)));
+            let others = self.holders_outside(storage, attributes.namespace)?;
+            let mut ranks = ranks_behind(&others, &new, created(old.unwrap_or(object)));
             if !ranks.is_empty() {
                 inherit(attributes, &mut ranks)?;
             }
@@ -107,22 +108,22 @@ impl IngressClaims {
         let own = skiff_store::key::prefix(GROUP, "ingresses", Some(namespace));
         let mut holders = self.holders.lock();
         let mut known = std::mem::take(&mut *holders);
-        let mut rivals = Vec::new();
+        let mut others = Vec::new();
         for entry in page.entries {
             let current = known.remove(&entry.key);
             let mut current = current.filter(|(revision, _)| *revision == entry.mod_revision);
             if !entry.key.starts_with(&own) {
-                // An unreadable Ingress is no rival, because no node receives it.
+                // An unreadable Ingress causes no conflict, because no node receives it.
                 if current.is_none()
                     && let Ok(ingress) = storage.parse(&entry)
                 {
-                    current = Some((entry.mod_revision, Arc::new(Holder::of(&ingress))));
+                    current = Some((entry.mod_revision, Arc::new(Holder::new(&ingress))));
                 }
-                rivals.extend(current.as_ref().map(|(_, holder)| Arc::clone(holder)));
+                others.extend(current.as_ref().map(|(_, holder)| Arc::clone(holder)));
             }
             holders.extend(current.map(|current| (entry.key, current)));
         }
-        Ok(rivals)
+        Ok(others)
     }
 }
 
@@ -136,7 +137,7 @@ struct Holder {
 }
 
 impl Holder {
-    fn of(ingress: &Value) -> Self {
+    fn new(ingress: &Value) -> Self {
         let claims = claims(&ingress["spec"]);
         let hosts = claims.iter().filter_map(|claim| match claim {
             Claim::Host(host) => Some((*host).to_owned()),
@@ -152,10 +153,10 @@ impl Holder {
 }
 
 /// Passes on the ranks of the same claims in the namespace, so that an Ingress can replace another ahead of
-/// waiting rivals.
+/// waiting Ingresses of other namespaces.
 fn inherit(attributes: &Attributes<'_>, ranks: &mut HashMap<Claim<'_>, i64>) -> Result<(), Status> {
-    // An unreadable sibling passes on no rank, which leaves the new claims behind their rivals.
-    let (_, siblings) = attributes
+    // An unreadable sibling passes on no rank, which leaves the new claims behind the conflicting ones.
+    let siblings = attributes
         .storage
         .all(attributes.resource, attributes.namespace)?;
     for sibling in &siblings {
@@ -175,11 +176,11 @@ fn inherit(attributes: &Attributes<'_>, ranks: &mut HashMap<Claim<'_>, i64>) -> 
     Ok(())
 }
 
-/// Returns the `new` claims that overlap a claim of `rivals`, each with a rank behind all claims that it
+/// Returns the `new` claims that overlap a claim of `others`, each with a rank behind all claims that it
 /// overlaps.
-fn ranks_behind<'a>(rivals: &[Arc<Holder>], new: &[Claim<'a>], created: i64) -> HashMap<Claim<'a>, i64> {
-    // These hold the highest rank of a rival on each host, on each wildcard, on the names directly under each
-    // domain, on any claim, and on the default certificate.
+fn ranks_behind<'a>(others: &[Arc<Holder>], new: &[Claim<'a>], created: i64) -> HashMap<Claim<'a>, i64> {
+    // These hold the highest rank of another Ingress on each host, on each wildcard, on the names directly
+    // under each domain, on any claim, and on the default certificate.
     let mut on_host: HashMap<&str, Option<i64>> = HashMap::new();
     let mut on_wildcard: HashMap<&str, Option<i64>> = HashMap::new();
     let mut under: HashMap<&str, Option<i64>> = HashMap::new();
@@ -193,15 +194,15 @@ fn ranks_behind<'a>(rivals: &[Arc<Holder>], new: &[Claim<'a>], created: i64) -> 
             None => None,
         };
     }
-    for rival in rivals {
+    for other in others {
         let raise = |rank: Option<&mut Option<i64>>| {
             if let Some(rank) = rank {
-                *rank = Some(rival.last_rank).max(*rank);
+                *rank = Some(other.last_rank).max(*rank);
             }
         };
         raise(Some(&mut on_anything));
-        raise(rival.has_default_certificate.then_some(&mut on_everything));
-        for host in &rival.hosts {
+        raise(other.has_default_certificate.then_some(&mut on_everything));
+        for host in &other.hosts {
             raise(on_host.get_mut(host.as_str()));
             match host.split_once('.') {
                 Some(("*", domain)) => raise(on_wildcard.get_mut(domain)),
@@ -286,9 +287,7 @@ fn record_of(ingress: &Value) -> Record {
 }
 
 fn recorded(object: &Value) -> &str {
-    object["metadata"]["annotations"][ANNOTATION]
-        .as_str()
-        .unwrap_or_default()
+    meta::annotation(object, ANNOTATION)
 }
 
 fn write(object: &mut Value, record: String) {
@@ -314,12 +313,12 @@ mod tests {
 
     /// Returns the rank that `claim` gets beside an Ingress with `spec` that was created at second 100.
     fn rank(spec: Value, claim: Claim<'_>, created: i64) -> Option<i64> {
-        let rival = json!({"metadata": {"creationTimestamp": "1970-01-01T00:01:40Z"}, "spec": spec});
-        ranks_behind(&[Arc::new(Holder::of(&rival))], &[claim], created).remove(&claim)
+        let other = json!({"metadata": {"creationTimestamp": "1970-01-01T00:01:40Z"}, "spec": spec});
+        ranks_behind(&[Arc::new(Holder::new(&other))], &[claim], created).remove(&claim)
     }
 
     #[test]
-    fn a_claim_is_late_only_if_it_overlaps_one_of_a_rival() {
+    fn a_claim_is_late_only_if_it_overlaps_one_of_another_namespace() {
         for (held, claimed, is_late) in [
             ("a.test", "a.test", true),
             ("a.test", "*.test", true),

@@ -76,20 +76,20 @@ impl IngressClaims {
         }
         // This member may not have applied the Ingress of another namespace yet.
         storage.fresh(None).await?;
-        let rivals = self.holders_outside(storage, namespace)?;
+        let others = self.holders_outside(storage, namespace)?;
         let mut record = RouteRecord::default();
         for host in hosts.iter().map(String::as_str) {
-            let overlapping = rivals
+            let overlapping = others
                 .iter()
-                .filter(|rival| rival.hosts.iter().any(|held| RouteRecord::overlaps(host, held)));
+                .filter(|other| other.hosts.iter().any(|held| RouteRecord::overlaps(host, held)));
             record
                 .0
-                .extend(overlapping.map(|rival| (host, rival.namespace.as_str())));
+                .extend(overlapping.map(|other| (host, other.namespace.as_str())));
         }
         if !record.0.is_empty() {
             // The siblings include the stored route itself. Any of them passes on its place, so that one
             // route can replace another.
-            for sibling in storage.all(attributes.resource, namespace)?.1 {
+            for sibling in storage.all(attributes.resource, namespace)? {
                 let held = hostnames(storage, namespace, &sibling);
                 let late = RouteRecord::parse(recorded(&sibling));
                 record

@@ -25,7 +25,7 @@ use super::{
     matching::Matcher,
 };
 use crate::{
-    status::{Cause, Status},
+    status::Status,
     storage::{DerivedCache, Storage, meta},
 };
 
@@ -93,7 +93,7 @@ impl<R: Rules> Policy<R> {
             });
         Self {
             name: meta::name(policy).to_owned(),
-            matcher: Matcher::of_policy(&spec["matchConstraints"]),
+            matcher: Matcher::for_policy(&spec["matchConstraints"]),
             fails_open: spec["failurePolicy"] == "Ignore",
             param_kind: get(spec, "paramKind").cloned(),
             conditions: Conditions::new(spec, &scope),
@@ -115,7 +115,7 @@ impl Binding {
         let new = |binding: &Arc<Value>| Self {
             name: meta::name(binding).to_owned(),
             spec: binding["spec"].clone(),
-            matcher: Matcher::of_policy(&binding["spec"]["matchResources"]),
+            matcher: Matcher::for_policy(&binding["spec"]["matchResources"]),
         };
         bindings.iter().map(new).collect()
     }
@@ -230,12 +230,5 @@ fn forbidden(attributes: &Attributes<'_>, object: &Value, message: String) -> St
     let name = attributes
         .payload
         .map_or_else(|| name_or_prefix(object), |payload| payload.name);
-    let mut status = Status::forbidden(attributes.resource, name, &message);
-    let cause = Cause {
-        reason: String::new(),
-        message,
-        field: String::new(),
-    };
-    status.details.get_or_insert_default().causes.push(cause);
-    status
+    Status::forbidden(attributes.resource, name, &message).with_cause("", &message, "")
 }

@@ -167,7 +167,7 @@ async fn mutate(
     let mut request = review::mutating_request(attributes, resource, object).await?;
     let mut changed = None;
     for params in &invocation.params {
-        match policy.conditions.hold(Input {
+        match policy.conditions.are_met(Input {
             attributes,
             request: &request,
             namespace,

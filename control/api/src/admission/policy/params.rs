@@ -129,7 +129,7 @@ pub(in crate::admission) fn check_access(attributes: &Attributes<'_>, object: &V
         name,
         ..Default::default()
     };
-    if storage.authorize(&ctx.user, &what).is_allowed() {
+    if attributes.may(&what) {
         return Ok(());
     }
     let why = format!(

@@ -79,13 +79,13 @@ impl Validation {
 
 /// The outcome of all policies for one request.
 #[derive(Default)]
-struct Verdict {
+struct ValidationOutcome {
     /// The message and reason of the first denial.
     denial: Option<(String, String)>,
     audited: Vec<Value>,
 }
 
-impl Verdict {
+impl ValidationOutcome {
     fn deny(&mut self, policy: &str, binding: &Binding, message: &str, reason: &str) {
         let binding = &binding.name;
         self.denial.get_or_insert_with(|| {
@@ -126,7 +126,7 @@ async fn validate(
     attributes: &Attributes<'_>,
     object: &Value,
 ) -> Result<(), Status> {
-    let mut verdict = Verdict::default();
+    let mut outcome = ValidationOutcome::default();
     // Building a request copies the objects, so policies that match the same version share one.
     let mut request = Value::Null;
     for (policy, binding) in snapshot.pairs() {
@@ -147,20 +147,20 @@ async fn validate(
                         namespace,
                         params,
                     };
-                    evaluate(policy, binding, &invocation, input, &mut verdict);
+                    evaluate(policy, binding, &invocation, input, &mut outcome);
                 }
             }
-            Err(error) if !policy.fails_open => verdict.deny(&policy.name, binding, &error.to_string(), ""),
+            Err(error) if !policy.fails_open => outcome.deny(&policy.name, binding, &error.to_string(), ""),
             Ok(None) | Err(_) => {}
         }
     }
-    if !verdict.audited.is_empty() {
+    if !outcome.audited.is_empty() {
         attributes
             .ctx
             .annotations
-            .add(FAILURES, &Value::from(verdict.audited).to_string());
+            .add(FAILURES, &Value::from(outcome.audited).to_string());
     }
-    let Some((message, reason)) = verdict.denial else {
+    let Some((message, reason)) = outcome.denial else {
         return Ok(());
     };
     let mut status = forbidden(attributes, object, message);
@@ -178,7 +178,7 @@ fn evaluate(
     binding: &Binding,
     invocation: &Invocation<'_>,
     input: Input<'_>,
-    verdict: &mut Verdict,
+    outcome: &mut ValidationOutcome,
 ) {
     let ctx = input.attributes.ctx;
     let name = &policy.name;
@@ -186,7 +186,7 @@ fn evaluate(
     let mut fail = |index: usize, message: String, reason: &str| {
         for action in actions.iter().filter_map(Value::as_str) {
             match action {
-                "Deny" => verdict.deny(name, binding, &message, reason),
+                "Deny" => outcome.deny(name, binding, &message, reason),
                 "Warn" => {
                     let binding = &binding.name;
                     let warning = format!(
@@ -194,15 +194,15 @@ fn evaluate(
                     );
                     ctx.warnings.extend([warning.as_str()]);
                 }
-                _ if verdict.audited.len() < MAX_AUDITED => {
-                    verdict.audited.push(json!({"message": message, "policy": name,
+                _ if outcome.audited.len() < MAX_AUDITED => {
+                    outcome.audited.push(json!({"message": message, "policy": name,
                     "binding": binding.name, "expressionIndex": index, "validationActions": actions}))
                 }
                 _ => {}
             }
         }
     };
-    match policy.conditions.hold(input) {
+    match policy.conditions.are_met(input) {
         Ok(true) => {}
         Err(error) if !policy.fails_open => {
             fail(0, error.to_string(), "");
@@ -236,7 +236,7 @@ fn evaluate(
             Err(error) => error.to_string(),
         };
         if !policy.fails_open {
-            verdict.deny(name, binding, &message, "");
+            outcome.deny(name, binding, &message, "");
         }
     }
 }

@@ -14,7 +14,7 @@ const MAX_PER_RESPONSE: usize = 32;
 
 /// The place of a call in the mutating phase.
 #[derive(Clone, Copy)]
-pub(super) struct Turn {
+pub(super) struct CallPosition {
     /// 0 in the first pass, and 1 in a reinvocation.
     pub(super) round: u8,
     /// The position of the webhook among all mutating ones.
@@ -37,7 +37,7 @@ pub(super) fn record_response(annotations: &AuditAnnotations, webhook: &str, res
 pub(super) fn record_mutation(
     annotations: &AuditAnnotations,
     webhook: &Webhook,
-    Turn { round, index }: Turn,
+    CallPosition { round, index }: CallPosition,
     outcome: &Result<Outcome, Status>,
 ) {
     if matches!(outcome, Ok(Outcome::Skipped)) {

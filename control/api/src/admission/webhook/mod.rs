@@ -19,7 +19,7 @@ use crate::{
     status::Status,
     storage::DerivedCache,
 };
-use audit::Turn;
+use audit::CallPosition;
 use call::Failure;
 
 const GROUP: &str = "admissionregistration.k8s.io";
@@ -80,7 +80,7 @@ impl Webhook {
         Self {
             name: text(config, "name").to_owned(),
             configuration: configuration.to_owned(),
-            remote: Remote::of(&config["clientConfig"]),
+            remote: Remote::from_config(&config["clientConfig"]),
             matcher: Matcher::new(config, "rules"),
             conditions: Conditions::new(config, &Default::default()),
             timeout: Duration::from_secs(int(config, "timeoutSeconds").unwrap_or(10).unsigned_abs()),
@@ -96,10 +96,10 @@ impl Webhook {
         dialer: &Dialer,
         attributes: &Attributes<'_>,
         object: &Value,
-        turn: Turn,
+        position: CallPosition,
     ) -> Result<Option<Value>, Status> {
         let outcome = Box::pin(self.admit(dialer, attributes, object, Phase::Mutating)).await;
-        audit::record_mutation(&attributes.ctx.annotations, self, turn, &outcome);
+        audit::record_mutation(&attributes.ctx.annotations, self, position, &outcome);
         match outcome? {
             Outcome::Mutated(mutated) => Ok(Some(mutated)),
             Outcome::Skipped | Outcome::Unchanged | Outcome::FailedOpen => Ok(None),
@@ -128,7 +128,7 @@ impl Webhook {
             namespace: &Value::Null,
             params: &Value::Null,
         };
-        match self.conditions.hold(input) {
+        match self.conditions.are_met(input) {
             Ok(true) => {}
             Err(why) if !self.fails_open => return Err(attributes.forbidden(object, &why.to_string())),
             Ok(false) | Err(_) => return Ok(Outcome::Skipped),
@@ -191,8 +191,8 @@ impl Webhooks {
         let mut changed = false;
         for (index, webhook) in webhooks.iter().enumerate() {
             let is_reinvoked = webhook.reinvoke && webhook.matcher.matched(attributes, object)?.is_some();
-            let turn = Turn { round: 0, index };
-            if let Some(mutated) = webhook.mutate(&self.dialer, attributes, object, turn).await? {
+            let position = CallPosition { round: 0, index };
+            if let Some(mutated) = webhook.mutate(&self.dialer, attributes, object, position).await? {
                 *object = mutated;
                 changed = true;
             }
@@ -212,10 +212,10 @@ impl Webhooks {
     ) -> Result<(), Status> {
         let webhooks = passes.webhooks.unwrap_or_default();
         for (index, left) in passes.left {
-            let turn = Turn { round: 1, index };
+            let position = CallPosition { round: 1, index };
             if left != *object
                 && let Some(mutated) = webhooks[index]
-                    .mutate(&self.dialer, attributes, object, turn)
+                    .mutate(&self.dialer, attributes, object, position)
                     .await?
             {
                 *object = mutated;
@@ -232,8 +232,8 @@ impl Webhooks {
     ) -> Result<(), Status> {
         let webhooks = self.mutating.get(attributes.storage)?;
         for (index, webhook) in webhooks.iter().enumerate() {
-            let turn = Turn { round: 0, index };
-            webhook.mutate(&self.dialer, attributes, object, turn).await?;
+            let position = CallPosition { round: 0, index };
+            webhook.mutate(&self.dialer, attributes, object, position).await?;
         }
         Ok(())
     }
@@ -245,8 +245,8 @@ impl Webhooks {
             .iter()
             .map(|webhook| webhook.admit(&self.dialer, attributes, object, Phase::Validating))
             .collect();
-        let verdicts = futures::future::join_all(calls).await;
-        audit::record_validations(&attributes.ctx.annotations, &webhooks, &verdicts);
-        verdicts.into_iter().try_for_each(|verdict| verdict.map(drop))
+        let outcomes = futures::future::join_all(calls).await;
+        audit::record_validations(&attributes.ctx.annotations, &webhooks, &outcomes);
+        outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
     }
 }

@@ -32,11 +32,11 @@ const MANAGER_MAX: usize = 128;
 
 /// Returns the target of a call. A Namespace is cluster-scoped, although its requests name a namespace.
 pub(super) fn target<'a>(info: &'a RequestInfo, resource: &'a Resource) -> Target<'a> {
-    Target {
+    Target::new(
         resource,
-        namespace: if resource.namespaced { &info.namespace } else { "" },
-        name: &info.name,
-    }
+        if resource.namespaced { &info.namespace } else { "" },
+        &info.name,
+    )
 }
 
 pub(super) fn context(call: &Call) -> Result<RequestContext, Status> {
@@ -145,11 +145,10 @@ pub(super) async fn reserve_stored(
         &*call.info.subresource,
         "exec" | "attach" | "portforward" | "proxy"
     );
-    let stored = storage
-        .store()
-        .get(&target(&call.info, resource).key())
-        .filter(|_| is_write);
-    let text = stored.map(|entry| entry.value).unwrap_or_default();
+    let mut text = Bytes::new();
+    if is_write && let Ok(stored) = storage.entry(&target(&call.info, resource)) {
+        text = stored.value;
+    }
     call.budget
         .reserve_parsed(Pool::Objects, &text, !is_secret(resource))
         .await
@@ -207,7 +206,7 @@ fn decode(
     parts: &Parts,
     bytes: &[u8],
 ) -> Result<Value, Status> {
-    let syntax = Syntax::of(body::media_type(&parts.headers))?;
+    let syntax = Syntax::from_media_type(body::media_type(&parts.headers))?;
     let validation = if kind == DELETE_OPTIONS {
         FieldValidation::Ignore
     } else {
@@ -266,7 +265,7 @@ pub(super) fn asks_dry_run(options: &Value) -> Result<bool, Status> {
 
 pub(super) fn patch_of(headers: &http::HeaderMap, query: &Query, body: Bytes) -> Result<Patch, Status> {
     Ok(Patch {
-        format: PatchFormat::of(body::media_type(headers))?,
+        format: PatchFormat::from_media_type(body::media_type(headers))?,
         body,
         force: query.flag("force"),
     })

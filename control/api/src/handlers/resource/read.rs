@@ -5,6 +5,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use http::Response;
+use skiff_objects::PodFacts as _;
 use skiff_resources::Resource;
 use skiff_tasks::shares::{Limiter, Limits};
 
@@ -35,7 +36,7 @@ pub(super) async fn get(app: &App, call: Call, resource: &Resource) -> Result<Re
     // Only an object that is too deep for a list fails to parse here. A node then gets it redacted.
     let value = || (*app.registry.parse(&object.entry).unwrap_or_default()).clone();
     if let Some(node) = redact::restricted_node(&app.registry, &call, resource) {
-        view.redacted = value()["spec"]["nodeName"] != node;
+        view.redacted = value().node_name() != node;
     }
     let bytes = view.object(resource, &object.bytes, value, Columns::Defined);
     let mut answer = Answer::new(200, bytes, accepted);

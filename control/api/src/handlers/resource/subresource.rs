@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::{Method, Response};
 use serde_json::json;
 use skiff_formats::json::{has, set};
-use skiff_resources::{FieldError, Part, Resource};
+use skiff_resources::{Part, Resource};
 
 use super::{
     exchange::{asks_dry_run, context, parse_as, patch_of, split, target},
@@ -19,7 +19,7 @@ use crate::{
     registry::{self, Binding, DeleteOptions},
     request::Call,
     response::Body,
-    status::{self, Status},
+    status::{self, Status, invalid_value},
 };
 
 pub(super) async fn subresource(
@@ -103,10 +103,8 @@ pub(super) async fn bind(app: &App, call: Call, resource: &Resource) -> Result<R
     if node.is_empty() {
         wrong.push("target.name: Required value".to_owned());
     }
-    match wrong.as_slice() {
-        [] => {}
-        [one] => return Err(Status::unclassified(one)),
-        several => return Err(Status::unclassified(format!("[{}]", several.join(", ")))),
+    if !wrong.is_empty() {
+        return Err(Status::unclassified(status::aggregate(&wrong)));
     }
     let binding = Binding {
         namespace,
@@ -132,13 +130,8 @@ async fn evict(app: &App, call: Call, resource: &Resource) -> Result<Response<Bo
     }
     let options = &object["deleteOptions"];
     if options[DeleteOptions::UNSAFE] == true {
-        let error = FieldError {
-            reason: "FieldValueInvalid",
-            field: format!("deleteOptions.{}", DeleteOptions::UNSAFE),
-            message: "Invalid value: true: can not be set for pod eviction, try after removing the option"
-                .into(),
-            rule: None,
-        };
+        let why = "true: can not be set for pod eviction, try after removing the option";
+        let error = invalid_value(&format!("deleteOptions.{}", DeleteOptions::UNSAFE), why);
         return Err(Status::invalid_kind("policy", "Eviction", target.name, &[error]));
     }
     ctx.dry_run |= asks_dry_run(options)?;

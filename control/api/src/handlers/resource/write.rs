@@ -77,7 +77,9 @@ fn delete_options(
         }
     }
     for field in ["uid", "resourceVersion"] {
-        if let Some(wanted) = parts.query.all(field).next().filter(|_| bytes.is_empty()) {
+        if bytes.is_empty()
+            && let Some(wanted) = parts.query.all(field).next()
+        {
             value["preconditions"][field] = wanted.into();
         }
     }

@@ -6,13 +6,14 @@ pub(crate) mod token;
 
 use serde_json::{Value, json};
 use skiff_auth::{Attributes, Decision, User};
+use skiff_formats::json::entries;
 use skiff_resources::Resource;
 
 use self::token::strings;
 use crate::{
     app::App,
     registry::{RequestContext, identity, managed, meta},
-    status::Status,
+    status::{Status, aggregate},
 };
 
 /// Whether a kind is answered here.
@@ -72,11 +73,8 @@ fn subject(spec: &Value) -> User {
         name: meta::text(spec, "user").to_owned(),
         uid: meta::text(spec, "uid").to_owned(),
         groups: strings(&spec["groups"]),
-        extra: spec["extra"]
-            .as_object()
-            .into_iter()
-            .flatten()
-            .map(|(key, values)| (key.clone(), strings(values)))
+        extra: entries(spec, "extra")
+            .map(|(key, values)| (key.to_owned(), strings(values)))
             .collect(),
     }
 }
@@ -94,10 +92,8 @@ fn rules(app: &App, user: &User, namespace: &str) -> Value {
             "node authorizer does not support user rule resolution".to_owned(),
         );
     }
-    match &errors[..] {
-        [] => {}
-        [only] => status["evaluationError"] = json!(only),
-        all => status["evaluationError"] = json!(format!("[{}]", all.join(", "))),
+    if !errors.is_empty() {
+        status["evaluationError"] = aggregate(&errors).into();
     }
     status
 }

@@ -2,15 +2,13 @@
 
 use serde_json::{Value, json};
 use skiff_auth::{Attributes, User, token};
-use skiff_resources::{
-    FieldError,
-    value::{entries, list},
-};
+use skiff_objects::PodFacts as _;
+use skiff_resources::value::{entries, list};
 
 use crate::{
     app::App,
     registry::{Registry, Target, meta},
-    status::Status,
+    status::{Status, invalid_value},
 };
 
 /// Kubernetes' limits and default.
@@ -77,20 +75,15 @@ pub(crate) fn request(
         .try_peek("", "serviceaccounts", target.namespace, target.name)?
         .ok_or_else(|| Status::not_found(target.resource, target.name))?;
     let spec = &object["spec"];
-    let invalid = |field: &str, message: String| {
-        let error = FieldError {
-            reason: "FieldValueInvalid",
-            field: field.to_owned(),
-            message,
-            rule: None,
-        };
+    let invalid = |field: &str, detail: String| {
+        let error = invalid_value(field, detail);
         Status::invalid_kind("authentication.k8s.io", "TokenRequest", target.name, &[error])
     };
     if !["", target.name].contains(&meta::name(&object)) {
         return Err(invalid(
             "metadata.name",
             format!(
-                "Invalid value: {:?}: must match the service account name if specified",
+                "{:?}: must match the service account name if specified",
                 meta::name(&object)
             ),
         ));
@@ -98,17 +91,15 @@ pub(crate) fn request(
     check_uid(&object, &account)?;
     let seconds = spec["expirationSeconds"].as_i64().unwrap_or(DEFAULT_SECONDS);
     if seconds < MIN_SECONDS {
-        let message = format!("Invalid value: {seconds}: may not specify a duration less than 10 minutes");
+        let message = format!("{seconds}: may not specify a duration less than 10 minutes");
         return Err(invalid("spec.expirationSeconds", message));
     }
     if seconds > MAX_SECONDS {
-        let message =
-            format!("Invalid value: {seconds}: may not specify a duration larger than 2^32 seconds");
+        let message = format!("{seconds}: may not specify a duration larger than 2^32 seconds");
         return Err(invalid("spec.expirationSeconds", message));
     }
     if entries(spec, "attestations").next().is_some() {
-        let message =
-            "Invalid value: attestations may only be specified with a webhook bound object reference";
+        let message = "attestations may only be specified with a webhook bound object reference";
         return Err(invalid("spec.attestations", message.to_owned()));
     }
     let mut request = token::Request {
@@ -161,7 +152,7 @@ fn check_uid(request: &Value, account: &Value) -> Result<(), Status> {
         "Operation cannot be fulfilled on TokenRequest.authentication.k8s.io \"{name}\": the UID in the token request ({wanted}) \
          does not match the UID of the service account ({actual})"
     );
-    Err(Status::new(409, "Conflict", message).about(name, "authentication.k8s.io", "TokenRequest"))
+    Err(Status::conflicting(message).about(name, "authentication.k8s.io", "TokenRequest"))
 }
 
 /// Lets a node get a token only for an audience that the pod projects, that one of its CSI drivers asks for,
@@ -223,9 +214,7 @@ fn bind(
         return Err(refuse("node requested token with a pod binding without a uid"));
     }
     let find = |plural: &str, namespace: &str| {
-        let row = registry
-            .any_version("", plural)
-            .ok_or_else(Status::no_such_path)?;
+        let row = registry.built_in("", plural)?;
         let found = registry
             .try_peek("", plural, namespace, name)?
             .ok_or_else(|| Status::not_found(row, name))?;
@@ -251,7 +240,7 @@ fn bind(
                     target.name
                 )));
             }
-            let node = meta::text(&pod, "spec.nodeName");
+            let node = pod.node_name();
             if let Some(asking) = user.node()
                 && asking != node
             {

@@ -67,7 +67,7 @@ pub(crate) async fn answer(app: &App, call: Call, service: ApiService) -> Result
     }
     headers::identify(request.headers_mut(), &call.user)?;
     // The server would answer an outdated `?hash=` with a redirect.
-    let query = request.uri().query().filter(|_| !is_openapi);
+    let query = if is_openapi { None } else { request.uri().query() };
     let path = with_query(call.info.path.clone(), query);
     let remote = service.remote(&app.registry);
     let failed = |code, reason, why: &str| {

@@ -5,12 +5,7 @@ use http::{Request, Response};
 use skiff_protocol::volume::export::SUBJECT;
 
 use super::forward::{RESPONSE_TIMEOUT, pass_back};
-use crate::{
-    app::App,
-    dialer::{Holder, open_transfer, unreachable},
-    response::Body,
-    status::Status,
-};
+use crate::{app::App, dialer::unreachable, response::Body, status::Status};
 
 /// Passes an authorized request of `user` on to its node. `path` starts with the node's name.
 pub(crate) async fn answer(app: &App, user: &str, path: &str) -> Result<Response<Body>, Status> {
@@ -19,9 +14,7 @@ pub(crate) async fn answer(app: &App, user: &str, path: &str) -> Result<Response
     let request = Request::get(format!("/{SUBJECT}/{rest}")).body(Body::empty());
     let request = request.map_err(|error| Status::bad_request(format!("invalid path: {error}")))?;
     let exchange = async {
-        let stream = app.dialer.node_for(node, &Holder::Transfers(user.into())).await?;
-        let sender = open_transfer(stream).await.map_err(|error| failed(&error))?;
-        let mut sender = sender.ok_or_else(|| failed(&"it runs an earlier release"))?;
+        let mut sender = app.dialer.transfer(node, user).await?;
         sender.send_request(request).await.map_err(|error| failed(&error))
     };
     let response = tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await;

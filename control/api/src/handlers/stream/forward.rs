@@ -13,6 +13,7 @@ use crate::{
     request::{Call, body::RequestBody},
     response::Body,
     status::Status,
+    tunnels::spawn_for_stream,
 };
 
 /// The timeout for a node's response head.
@@ -41,7 +42,7 @@ pub(super) fn without_hops(headers: &HeaderMap) -> HeaderMap {
     out
 }
 
-/// Turns another server's response into ours.
+/// Converts another server's response into ours.
 pub(super) fn pass_back(response: Response<hyper::body::Incoming>) -> Response<Body> {
     let (mut head, body) = response.into_parts();
     head.headers = without_hops(&head.headers);
@@ -72,10 +73,6 @@ pub(super) async fn send(
 }
 
 /// Sends a request over a dedicated stream, under another path and host, and returns the response.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the other end of the connection sees the task die"
-)]
 pub(super) async fn exchange(
     app: &App,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -97,10 +94,7 @@ pub(super) async fn exchange(
         headers.insert(header::UPGRADE, upgrade.clone());
         headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     }
-    let mut ours = None;
-    if upgrade.is_some() {
-        ours = Some(hyper::upgrade::on(&mut request));
-    }
+    let ours = upgrade.is_some().then(|| hyper::upgrade::on(&mut request));
     let revoked = Revocation::wait(request.extensions_mut().remove());
     let (head, body) = request.into_parts();
     let mut onward = Request::new(Body::Incoming(body.incoming));
@@ -110,12 +104,8 @@ pub(super) async fn exchange(
         .map_err(|e| Status::bad_request(format!("invalid path: {e}")))?;
     *onward.headers_mut() = headers;
     let answered = tokio::time::timeout(RESPONSE_TIMEOUT, sender.send_request(onward)).await;
-    let mut response = match answered {
-        Ok(response) => response.map_err(|e| unreachable(&e))?,
-        Err(_) => {
-            return Err(Status::new(504, "Timeout", format!("{peer} timed out")));
-        }
-    };
+    let answered = answered.map_err(|_| Status::new(504, "Timeout", format!("{peer} timed out")))?;
+    let mut response = answered.map_err(|e| unreachable(&e))?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Ok(pass_back(response));
     }
@@ -127,7 +117,7 @@ pub(super) async fn exchange(
     *switched.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *switched.headers_mut() = response.headers().clone();
     let stop = app.stop.clone();
-    tokio::spawn(async move {
+    spawn_for_stream(async move {
         // The sender is kept until both sides are up: dropping it could end the connection early.
         let _sender = sender;
         let (ours, theirs) = match tokio::try_join!(ours, theirs) {

@@ -193,9 +193,10 @@ impl Page {
                 if self.tag.eq_ignore_ascii_case(b"<script") {
                     is_script = byte.is_ascii_whitespace() || matches!(byte, b'>' | b'/');
                 }
-                match self.tag.is_empty() {
-                    true => output.push(byte),
-                    false => self.tag.push(byte),
+                if self.tag.is_empty() {
+                    output.push(byte);
+                } else {
+                    self.tag.push(byte);
                 }
                 let has_ended = byte == b'>' && quote.is_none();
                 if has_ended || self.tag.len() >= MAX_TAG {
@@ -226,9 +227,10 @@ impl Page {
                 // The new match is the longest start of `end` that the text ends with.
                 let continues = |kept: &usize| end[*kept] == byte && end[..matched].ends_with(&end[..*kept]);
                 let matched = (0..=matched).rev().find(continues).map_or(0, |kept| kept + 1);
-                self.state = match matched == end.len() {
-                    true => State::Text,
-                    false => State::Verbatim { end, matched },
+                self.state = if matched == end.len() {
+                    State::Text
+                } else {
+                    State::Verbatim { end, matched }
                 };
             }
         }

@@ -17,10 +17,10 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use http::{Method, Response};
 use http_body_util::BodyExt as _;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use skiff_auth::Attributes;
-use skiff_resources::{FieldError, Resource};
+use skiff_objects::PodFacts as _;
+use skiff_resources::Resource;
 use tokio_tungstenite::tungstenite::Message;
 
 pub(crate) use forward::relay;
@@ -31,12 +31,13 @@ use crate::{
     admission::Operation,
     app::App,
     handlers::websocket::Handshake,
-    registry::{Target, meta},
-    request::Call,
-    request::header_text,
-    request::query::{Query, percent_decode},
+    registry::Target,
+    request::{
+        Call, header_text,
+        query::{Query, percent_decode, percent_encode},
+    },
     response::Body,
-    status::{Status, qualified},
+    status::{Status, forbidden_field, invalid_value, qualified},
 };
 
 /// Requires a request to ask for an upgrade to `protocol`, in the version that this server speaks.
@@ -124,13 +125,9 @@ pub(crate) async fn answer(
     if connect && *method == Method::GET {
         check_may_create(app, &call)?;
     }
-    let target = Target {
-        resource,
-        namespace: &info.namespace,
-        name: &info.name,
-    };
+    let target = Target::new(resource, &info.namespace, &info.name);
     let pod = app.registry.get_value(&target).await?;
-    let node = meta::text(&pod, "spec.nodeName").to_owned();
+    let node = pod.node_name().to_owned();
     let path = path(&target, &info.subresource, &pod, &call.query)?;
     if node.is_empty() {
         if !connect {
@@ -155,8 +152,9 @@ async fn log(app: &Arc<App>, node: &str, mut call: Call, path: &str) -> Result<R
     const BASE64: &str = "base64.binary.k8s.io";
     let handshake = Handshake::take(&mut call.request, &["binary.k8s.io", BASE64])?;
     let response = forward::send(app, node, call, path).await?;
-    let Some(handshake) = handshake.filter(|_| response.status().is_success()) else {
-        return Ok(response);
+    let handshake = match handshake {
+        Some(handshake) if response.status().is_success() => handshake,
+        _ => return Ok(response),
     };
     let is_base64 = handshake.protocol == Some(BASE64);
     let message = move |bytes: Bytes| {
@@ -205,11 +203,7 @@ async fn admit(app: &App, call: &Call, resource: &Resource) -> Result<(), Status
             }
         }
     }
-    let target = Target {
-        resource,
-        namespace: &info.namespace,
-        name: &info.name,
-    };
+    let target = Target::new(resource, &info.namespace, &info.name);
     let ctx = call.context();
     let operation = (Operation::Connect, info.subresource.as_str());
     app.registry
@@ -291,30 +285,18 @@ fn path(target: &Target<'_>, subresource: &str, pod: &Value, query: &Query) -> R
 /// Validates the log options. The node would refuse invalid ones too, but with less detail.
 fn log_options(pod: &str, query: &Query) -> Result<(), Status> {
     let mut errors = Vec::new();
-    let mut invalid = |field: &str, reason, message: String| {
-        errors.push(FieldError {
-            reason,
-            field: field.to_owned(),
-            message,
-            rule: None,
-        });
-    };
     for (field, least, words) in [
         ("tailLines", 0, "must be greater than or equal to 0"),
         ("limitBytes", 1, "must be greater than 0"),
         ("sinceSeconds", 1, "must be greater than 0"),
     ] {
         if let Some(number) = query.number::<i64>(field)?.filter(|n| *n < least) {
-            invalid(
-                field,
-                "FieldValueInvalid",
-                format!("Invalid value: {number}: {words}"),
-            );
+            errors.push(invalid_value(field, format!("{number}: {words}")));
         }
     }
     if query.get("sinceSeconds").is_some() && query.get("sinceTime").is_some() {
-        let message = "Forbidden: at most one of `sinceTime` or `sinceSeconds` may be specified";
-        invalid("", "FieldValueForbidden", message.to_owned());
+        let why = "at most one of `sinceTime` or `sinceSeconds` may be specified";
+        errors.push(forbidden_field("", why));
     }
     if errors.is_empty() {
         Ok(())
@@ -373,25 +355,15 @@ fn container(target: &Target<'_>, pod: &Value, asked: Option<&str>) -> Result<St
 
 /// A builder of query parameters.
 #[derive(Default)]
-struct Parameters(String);
+struct Parameters(Vec<String>);
 
 impl Parameters {
     fn add(&mut self, key: &str, value: &str) {
-        if !self.0.is_empty() {
-            self.0.push('&');
-        }
-        self.0.push_str(key);
-        self.0.push('=');
-        const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
-            .remove(b'-')
-            .remove(b'_')
-            .remove(b'.')
-            .remove(b'~');
-        self.0.extend(utf8_percent_encode(value, ESCAPED));
+        self.0.push(format!("{key}={}", percent_encode(value)));
     }
 
     fn after(self, path: String) -> String {
-        with_query(path, Some(&self.0))
+        with_query(path, Some(&self.0.join("&")))
     }
 }
 

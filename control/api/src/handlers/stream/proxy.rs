@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use serde_json::Value;
+use skiff_formats::json::list;
 use skiff_resources::Resource;
 
 use super::{forward, links::Links, with_query};
@@ -43,11 +44,7 @@ pub(super) async fn answer(
         return Ok(response);
     }
     let (scheme, name, port) = parts(&call.info.name)?;
-    let target = Target {
-        resource,
-        namespace: &call.info.namespace,
-        name,
-    };
+    let target = Target::new(resource, &call.info.namespace, name);
     let object = app.registry.get_value(&target).await?;
     let backend = if resource.is("", "services") {
         Box::pin(crate::sleep::endpoint(
@@ -57,11 +54,11 @@ pub(super) async fn answer(
         ))
         .await?
     } else {
-        Backend::of_pod(&object, port_of_pod(&object, port)?, resolve::PodAddress::Primary)?
+        Backend::for_pod(&object, port_of_pod(&object, port)?, resolve::PodAddress::Primary)?
     };
     let (host, port) = backend.address();
     let tls = (scheme == "https").then_some((host, &Trust::Anyone));
-    let (stream, refusal) = app.dialer.connect(&backend, tls).await?;
+    let (stream, refusal) = app.dialer.connect(&backend, tls, None).await?;
     let mut request = call.request;
     let forwarded = HeaderValue::from_str(&format!("{own}{path}")).map_err(Status::internal)?;
     request.headers_mut().insert(FORWARDED_URI, forwarded);
@@ -106,9 +103,9 @@ fn port_of_pod(pod: &Value, asked: &str) -> Result<u16, Status> {
         let port: Option<u16> = asked.parse().ok().filter(|p| *p > 0);
         return port.ok_or_else(|| Status::bad_request(format!("invalid port \"{asked}\"")));
     }
-    let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
+    let containers = list(pod, "spec.containers").iter();
     let first = containers
-        .flat_map(|c| c["ports"].as_array().into_iter().flatten())
+        .flat_map(|c| list(c, "ports"))
         .find_map(|p| p["containerPort"].as_u64());
     Ok(first.and_then(|p| u16::try_from(p).ok()).unwrap_or(80))
 }

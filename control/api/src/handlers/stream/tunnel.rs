@@ -5,13 +5,14 @@ use std::sync::Arc;
 use http::Response;
 use hyper_util::rt::TokioIo;
 use tokio_util::compat::TokioAsyncReadCompatExt;
+use tracing::Instrument as _;
 
 use crate::{
     app::App,
     request::{Call, RequestInfo},
     response::{Body, switching},
     status::Status,
-    tunnels::{drive, settings},
+    tunnels::{drive, settings, spawn_for_stream},
 };
 
 /// The protocol's name in `Upgrade`.
@@ -26,10 +27,6 @@ pub(crate) fn tunnel_node(info: &RequestInfo) -> Option<&str> {
 }
 
 /// Answers 101 and keeps the tunnel until either side ends it. The caller has authorized the request.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the other end of the connection sees the task die"
-)]
 pub(crate) fn accept_tunnel(app: &Arc<App>, mut call: Call) -> Result<Response<Body>, Status> {
     let node = tunnel_node(&call.info)
         .ok_or_else(Status::no_such_path)?
@@ -37,11 +34,12 @@ pub(crate) fn accept_tunnel(app: &Arc<App>, mut call: Call) -> Result<Response<B
     super::require_upgrade(call.request.headers(), PROTOCOL)?;
     let upgraded = hyper::upgrade::on(&mut call.request);
     let app = app.clone();
-    tokio::spawn(async move {
+    let span = tracing::info_span!(parent: None, "tunnel", node);
+    let serve = async move {
         let io = match upgraded.await {
             Ok(io) => TokioIo::new(io),
             Err(error) => {
-                tracing::debug!(node, %error, "the tunnel's upgrade failed");
+                tracing::debug!(%error, "the tunnel's upgrade failed");
                 return;
             }
         };
@@ -50,10 +48,11 @@ pub(crate) fn accept_tunnel(app: &Arc<App>, mut call: Call) -> Result<Response<B
         tracing::info!(node, "node connected");
         tokio::select! {
             () = drive(connection, requests, &app.stop) => {}
-            () = app.revoked(&call.certificate) => tracing::info!(node, "the node's certificate is refused"),
+            () = app.revoked(&call.certificate) => tracing::info!("the node's certificate is refused"),
         }
         app.dialer.tunnels.remove(&node, id);
         tracing::info!(node, "node disconnected");
-    });
+    };
+    spawn_for_stream(serve.instrument(span));
     Ok(switching(PROTOCOL))
 }

@@ -9,6 +9,7 @@ use std::{
 use ipnet::IpNet;
 use rand::RngExt as _;
 use serde_json::Value;
+use skiff_objects::Conditions as _;
 use skiff_protocol::names::service_cidr;
 use skiff_resources::{Resource, value::list};
 use skiff_store::Compare;
@@ -33,14 +34,12 @@ impl Registry {
     /// Returns the ranges of the ready ServiceCIDRs in the family of `first`. Each comes with the condition
     /// that its object is unchanged.
     fn added_ranges(&self, first: IpNet) -> Result<Vec<(IpNet, Compare)>, Status> {
-        let Some(resource) = self.any_version("networking.k8s.io", "servicecidrs") else {
-            return Ok(Vec::new());
-        };
+        let resource = self.built_in("networking.k8s.io", "servicecidrs")?;
         let mut ranges = Vec::new();
         for entry in self.scan(prefix(resource, ""))?.entries {
             // An unreadable object gives no addresses.
             let Ok(object) = self.parse(&entry) else { continue };
-            let is_ready = meta::has_condition(&object, service_cidr::READY, "True")
+            let is_ready = object.has_condition(service_cidr::READY, "True")
                 && object["metadata"]["deletionTimestamp"].is_null();
             if !is_ready || meta::name(&object) == service_cidr::DEFAULT {
                 continue;

@@ -4,7 +4,10 @@
 //! Source of the rules and messages: Kubernetes, "IPv4/IPv6 dual-stack", and the responses of its API server.
 
 use serde_json::{Value, json};
+use skiff_objects::ServiceFacts as _;
 use skiff_resources::FieldError;
+
+use crate::status::invalid_value;
 
 const SINGLE: &str = "SingleStack";
 const PREFER: &str = "PreferDualStack";
@@ -28,28 +31,19 @@ fn policy(service: &Value) -> Option<&str> {
     service["spec"]["ipFamilyPolicy"].as_str()
 }
 
-fn is_headless(service: &Value) -> bool {
-    service["spec"]["clusterIP"] == "None"
-}
-
 fn has_selector(service: &Value) -> bool {
     let selector = service["spec"]["selector"].as_object();
     selector.is_some_and(|selector| !selector.is_empty())
 }
 
 fn invalid(field: &str, value: &Value, why: &str) -> FieldError {
-    FieldError {
-        reason: "FieldValueInvalid",
-        field: field.into(),
-        message: format!("Invalid value: {value}: {why}"),
-        rule: None,
-    }
+    invalid_value(field, format!("{value}: {why}"))
 }
 
 /// Sets the policy and families of a Service, in a cluster whose primary family is IPv4. Removes the
 /// addresses that it gives up; the allocator adds new ones.
 pub(super) fn settle(is_dual: bool, old: Option<&Value>, new: &mut Value) -> Result<(), Vec<FieldError>> {
-    if new["spec"]["type"] == "ExternalName" || still_prefers_dual_stack(old, new) {
+    if new.is_external_name() || still_prefers_dual_stack(old, new) {
         return Ok(());
     }
     let policy = chosen_policy(old, new);
@@ -61,7 +55,7 @@ pub(super) fn settle(is_dual: bool, old: Option<&Value>, new: &mut Value) -> Res
     errors.extend(too_many(&policy, new));
     errors.extend(infer(is_dual, new));
     refuse(errors)?;
-    if is_headless(new) && !has_selector(new) {
+    if new.is_headless() && !has_selector(new) {
         // The endpoints of such a Service are not managed here, so any families are accepted, even in a
         // single-stack cluster.
         complete(new, policy != SINGLE);
@@ -89,7 +83,7 @@ fn still_prefers_dual_stack(old: Option<&Value>, new: &Value) -> bool {
 }
 
 fn chosen_policy(old: Option<&Value>, new: &Value) -> String {
-    let default = if is_headless(new) && !has_selector(new) {
+    let default = if new.is_headless() && !has_selector(new) {
         REQUIRE
     } else {
         SINGLE
@@ -135,7 +129,7 @@ fn too_many(policy: &str, new: &Value) -> Vec<FieldError> {
 
 /// Infers unspecified families from the addresses.
 fn infer(is_dual: bool, new: &mut Value) -> Vec<FieldError> {
-    if is_headless(new) {
+    if new.is_headless() {
         return Vec::new();
     }
     let mut errors = Vec::new();

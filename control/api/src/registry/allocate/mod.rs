@@ -13,11 +13,12 @@ use std::{
 use bytes::Bytes;
 use rand::RngExt;
 use serde_json::{Value, json};
-use skiff_resources::{FieldError, Resource};
+use skiff_objects::ServiceFacts as _;
+use skiff_resources::Resource;
 use skiff_store::{Compare, Op, Txn};
 
 use super::{Registry, Target, meta};
-use crate::status::Status;
+use crate::status::{Status, invalid_value};
 
 /// The addresses and ports that a write allocates and releases.
 #[derive(Debug, Default)]
@@ -72,16 +73,8 @@ fn owner_of(service: &Value) -> String {
     format!("{}/{}", meta::namespace(service), meta::name(service))
 }
 
-fn kind_of(service: &Value) -> &str {
-    service["spec"]["type"].as_str().unwrap_or("ClusterIP")
-}
-
-fn wants_address(service: &Value) -> bool {
-    kind_of(service) != "ExternalName" && service["spec"]["clusterIP"] != "None"
-}
-
 fn wants_ports(service: &Value) -> bool {
-    match kind_of(service) {
+    match service.service_type() {
         "NodePort" => true,
         "LoadBalancer" => service["spec"]["allocateLoadBalancerNodePorts"] != false,
         _ => false,
@@ -90,7 +83,7 @@ fn wants_ports(service: &Value) -> bool {
 
 /// Whether a Service needs a health check node port.
 fn wants_health_port(service: &Value) -> bool {
-    kind_of(service) == "LoadBalancer" && service["spec"]["externalTrafficPolicy"] == "Local"
+    service.is_load_balancer() && service["spec"]["externalTrafficPolicy"] == "Local"
 }
 
 fn health_port_of(service: &Value) -> Option<u16> {
@@ -100,7 +93,7 @@ fn health_port_of(service: &Value) -> Option<u16> {
 
 /// Returns the cluster IPs of a Service, one per family. The first is also in `clusterIP`.
 fn addresses_of(service: &Value) -> Vec<String> {
-    if kind_of(service) == "ExternalName" {
+    if service.is_external_name() {
         return Vec::new();
     }
     let mut addresses = families::words(service, "clusterIPs");
@@ -152,7 +145,7 @@ impl Registry {
         allocation: &mut Allocation,
     ) -> Result<(), Status> {
         let held = old.map(addresses_of).unwrap_or_default();
-        if wants_address(new) {
+        if new.needs_cluster_ip() {
             let mut addresses = addresses_of(new);
             for address in addresses.iter().filter(|address| !held.contains(address)) {
                 allocation
@@ -169,7 +162,7 @@ impl Registry {
             }
             new["spec"]["clusterIP"] = json!(addresses.first());
             new["spec"]["clusterIPs"] = json!(addresses);
-        } else if new["spec"]["clusterIP"] == "None" {
+        } else if new.is_headless() {
             new["spec"]["clusterIPs"] = json!(["None"]);
         }
         let kept = addresses_of(new);
@@ -201,20 +194,16 @@ impl Registry {
                 allocation.taken.push((port_key(*port), owner.to_owned()));
                 continue;
             };
-            let error = FieldError {
-                reason: "FieldValueInvalid",
-                field: if health_port_of(new) == Some(*port) {
-                    "spec.healthCheckNodePort".to_owned()
-                } else {
-                    let mut ports = new["spec"]["ports"].as_array().into_iter().flatten();
-                    let index = ports
-                        .position(|found| found["nodePort"] == *port)
-                        .unwrap_or_default();
-                    format!("spec.ports[{index}].nodePort")
-                },
-                message: format!("Invalid value: {port}: {why}"),
-                rule: None,
+            let field = if health_port_of(new) == Some(*port) {
+                "spec.healthCheckNodePort".to_owned()
+            } else {
+                let mut ports = new["spec"]["ports"].as_array().into_iter().flatten();
+                let index = ports
+                    .position(|found| found["nodePort"] == *port)
+                    .unwrap_or_default();
+                format!("spec.ports[{index}].nodePort")
             };
+            let error = invalid_value(&field, format!("{port}: {why}"));
             return Err(Status::invalid(resource, &name, &[error]));
         }
         used.extend(self.allocate_outside_ports(resource, old, new, &held, allocation)?);

@@ -10,11 +10,14 @@ use std::collections::{BTreeSet, HashMap};
 use bytes::Bytes;
 use serde_json::Value;
 use skiff_formats::json::list;
+use skiff_objects::ServiceFacts as _;
 use skiff_resources::Resource;
-use skiff_store::{Compare, Txn};
 
-use super::{Allocation, Registry, kind_of, meta, owner_of, port_key, ports_of, wants_address};
-use crate::status::{Status, invalid_value};
+use super::{Allocation, Registry, meta, owner_of, port_key, ports_of};
+use crate::{
+    keyspace,
+    status::{Status, invalid_value},
+};
 
 const MAX_PER_NAMESPACE: usize = 16;
 
@@ -33,8 +36,8 @@ impl Registry {
     /// Returns the numbers at which a Service listens as a load balancer or at its `externalIPs`, without
     /// those that are its node ports too.
     fn exposed_ports(&self, service: &Value) -> BTreeSet<u16> {
-        let is_outside = kind_of(service) == "LoadBalancer" || !list(service, "spec.externalIPs").is_empty();
-        if !is_outside || !wants_address(service) || !self.profile().has_additions {
+        let is_outside = service.is_load_balancer() || !list(service, "spec.externalIPs").is_empty();
+        if !is_outside || !service.needs_cluster_ip() || !self.profile().has_additions {
             return BTreeSet::new();
         }
         let node_ports = ports_of(service);
@@ -84,16 +87,16 @@ impl Registry {
             Status::invalid(resource, meta::name(new), &[error])
         };
         // The guard is read before the Services, so that a write in between fails the transaction.
-        allocation.guard = Some(match self.store().get(&GUARD) {
-            Some(entry) => Compare::At(GUARD, entry.mod_revision),
-            None => Compare::Absent(GUARD),
-        });
-        let (_, services) = self.all(resource, meta::namespace(new))?;
+        allocation.guard = Some(keyspace::unchanged_or_absent(
+            GUARD,
+            self.store().get(&GUARD).as_ref(),
+        ));
+        let services = self.all(resource, meta::namespace(new))?;
         let others = services
             .iter()
             .filter(|other| meta::name(other) != meta::name(new));
-        let of_others: usize = others.map(|other| self.outside_ports(other).len()).sum();
-        if of_others + wanted.len() > MAX_PER_NAMESPACE {
+        let used_by_others: usize = others.map(|other| self.outside_ports(other).len()).sum();
+        if used_by_others + wanted.len() > MAX_PER_NAMESPACE {
             let why = format!("a namespace may use only {MAX_PER_NAMESPACE} of its numbers for them");
             return Err(refusal(*first_added, &why));
         }
@@ -113,9 +116,7 @@ impl Registry {
     /// # Errors
     /// 503 without quorum; 409 after a concurrent write.
     pub(in crate::registry) async fn adopt_outside_ports(&self) -> Result<(), Status> {
-        let Some(services) = self.any_version("", "services") else {
-            return Ok(());
-        };
+        let services = self.built_in("", "services")?;
         let mut counts = HashMap::<String, usize>::new();
         for entry in self.scan(crate::storage::prefix(services, ""))?.entries {
             // No node serves an unreadable Service.
@@ -131,10 +132,7 @@ impl Registry {
             if allocation.taken.is_empty() {
                 continue;
             }
-            let mut txn = Txn {
-                compare: vec![Compare::At(entry.key.clone(), entry.mod_revision)],
-                ops: Vec::new(),
-            };
+            let mut txn = keyspace::if_unchanged(&entry);
             allocation.into_txn(&mut txn);
             self.store().commit(txn).await?;
         }

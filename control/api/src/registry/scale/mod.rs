@@ -9,7 +9,7 @@ use skiff_resources::{Part, ScalePaths, selector::LabelSelector};
 use skiff_schema::Writer;
 
 use super::{
-    Patch, PatchFormat, Preconditions, Registry, RequestContext, Target,
+    Patch, PatchFormat, Registry, RequestContext, Target,
     commit::RETRIES,
     managed::{Tracking, track_payload},
     meta,
@@ -39,7 +39,7 @@ enum Replicas {
 }
 
 /// The Scale of an object.
-pub(crate) fn of(object: &Value, paths: &ScalePaths) -> Value {
+pub(crate) fn from_object(object: &Value, paths: &ScalePaths) -> Value {
     let number = |pointer: &str| object.pointer(pointer).and_then(Value::as_i64).unwrap_or(0);
     let metadata = &object["metadata"];
     let mut scale = json!({
@@ -93,7 +93,7 @@ impl Registry {
     /// 404.
     pub async fn get_scale(&self, target: &Target<'_>) -> Result<Value, Status> {
         let paths = Self::scale_paths(target)?;
-        Ok(of(&*self.get_value(target).await?, &paths))
+        Ok(from_object(&*self.get_value(target).await?, &paths))
     }
 
     /// Replaces the Scale of an object.
@@ -197,7 +197,7 @@ impl Registry {
         let paths = Self::scale_paths(target)?;
         for _ in 0..RETRIES {
             let live = self.get_value(target).await?;
-            let mut old = of(&live, &paths);
+            let mut old = from_object(&live, &paths);
             managers::to_scale(&live, paths.spec_replicas, &mut old);
             let requested = change(&live, &old)?;
             super::identity::check_identity(target, &requested)?;
@@ -228,11 +228,10 @@ impl Registry {
                 object
             };
             // The validating phase sees both Scales as a client would read them.
-            let before = of(&live, &paths);
-            let after = of(&scaled(&live), &paths);
+            let before = from_object(&live, &paths);
+            let after = from_object(&scaled(&live), &paths);
             let ctx = mutated.validate(&after, Some(&before)).await?;
-            let none = Preconditions::default();
-            let write = self.modify(&ctx, target, Part::Main, Tracking::Done, &none, |object| {
+            let write = self.modify(&ctx, target, Part::Main, Tracking::Done, |object| {
                 Ok(scaled(object))
             });
             match write.await {
@@ -240,7 +239,7 @@ impl Registry {
                 Err(status) => return Err(status),
                 Ok(written) => {
                     ctx.warnings.extend(written.warnings.iter().map(String::as_str));
-                    return Ok(of(&written.value, &paths));
+                    return Ok(from_object(&written.value, &paths));
                 }
             }
         }
@@ -256,7 +255,7 @@ impl Registry {
         object: &Value,
         replicas: i32,
     ) -> Result<i32, Status> {
-        let old = of(object, &Self::scale_paths(target)?);
+        let old = from_object(object, &Self::scale_paths(target)?);
         let mut new = old.clone();
         new["spec"] = if replicas == 0 {
             json!({})

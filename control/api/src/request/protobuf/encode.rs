@@ -5,6 +5,7 @@ use serde_json::{Map, Value};
 
 use super::{Error, Field, Kind, MAGIC, MESSAGES, META, Message, Shape, by_name, find};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use prost::encoding::{WireType, encode_key, encode_varint};
 
 /// Whether objects of a kind can be written.
 pub(crate) fn can_encode(api_version: &str, kind: &str) -> bool {
@@ -97,22 +98,14 @@ fn member<'a>(fields: &'a Map<String, Value>, name: &str) -> &'a Map<String, Val
     fields.get(name).and_then(Value::as_object).unwrap_or(&NONE)
 }
 
-fn varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
-
 fn number(out: &mut Vec<u8>, field: u32, value: u64) {
-    varint(out, u64::from(field) << 3);
-    varint(out, value);
+    encode_key(field, WireType::Varint, out);
+    encode_varint(value, out);
 }
 
 fn bytes(out: &mut Vec<u8>, field: u32, value: &[u8]) {
-    varint(out, u64::from(field) << 3 | 2);
-    varint(out, value.len() as u64);
+    encode_key(field, WireType::LengthDelimited, out);
+    encode_varint(value.len() as u64, out);
     out.extend_from_slice(value);
 }
 
@@ -170,7 +163,7 @@ fn value(kind: Kind, field: u32, item: &Value, out: &mut Vec<u8>) -> Result<(), 
         // Negative numbers go as 64-bit two's complement.
         Kind::Int => number(out, field, item.as_i64().ok_or(Error::Malformed)? as u64),
         Kind::Double => {
-            varint(out, u64::from(field) << 3 | 1);
+            encode_key(field, WireType::SixtyFourBit, out);
             out.extend(item.as_f64().ok_or(Error::Malformed)?.to_le_bytes());
         }
         Kind::Bytes => {

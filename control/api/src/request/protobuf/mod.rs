@@ -167,16 +167,7 @@ struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
     fn varint(&mut self) -> Result<u64, Error> {
-        let mut value = 0u64;
-        for shift in (0..64).step_by(7) {
-            let (first, rest) = self.0.split_first().ok_or(Error::Malformed)?;
-            self.0 = rest;
-            value |= u64::from(first & 0x7f) << shift;
-            if first & 0x80 == 0 {
-                return Ok(value);
-            }
-        }
-        Err(Error::Malformed)
+        prost::encoding::decode_varint(&mut self.0).map_err(|_| Error::Malformed)
     }
 
     fn take(&mut self, length: usize) -> Result<&'a [u8], Error> {
@@ -301,13 +292,7 @@ fn value(kind: Kind, wire: Wire<'_>, depth: usize) -> Result<Value, Error> {
         (Kind::Time, Wire::Bytes(bytes)) => time(bytes, "%Y-%m-%dT%H:%M:%SZ")?,
         (Kind::MicroTime, Wire::Bytes(bytes)) => time(bytes, "%Y-%m-%dT%H:%M:%S.%6fZ")?,
         (Kind::Quantity, Wire::Bytes(bytes)) => {
-            let mut text = String::new();
-            let mut reader = Reader(bytes);
-            while let Some((number, wire)) = reader.field()? {
-                if let (1, Wire::Bytes(bytes)) = (number, wire) {
-                    text = utf8(bytes)?;
-                }
-            }
+            let text = utf8(wrapped(bytes)?.pop().unwrap_or_default())?;
             Value::String(if text.is_empty() { "0".into() } else { text })
         }
         (Kind::IntOrString, Wire::Bytes(bytes)) => {
@@ -329,27 +314,12 @@ fn value(kind: Kind, wire: Wire<'_>, depth: usize) -> Result<Value, Error> {
                 json!(number)
             }
         }
-        (Kind::Raw, Wire::Bytes(bytes)) => {
-            let mut value = Value::Null;
-            let mut reader = Reader(bytes);
-            while let Some((number, wire)) = reader.field()? {
-                if let (1, Wire::Bytes(raw)) = (number, wire)
-                    && !raw.is_empty()
-                {
-                    value = skiff_schema::parse_json(raw).map_err(|_| Error::Malformed)?;
-                }
-            }
-            value
-        }
+        (Kind::Raw, Wire::Bytes(bytes)) => match wrapped(bytes)?.into_iter().rfind(|raw| !raw.is_empty()) {
+            Some(raw) => skiff_schema::parse_json(raw).map_err(|_| Error::Malformed)?,
+            None => Value::Null,
+        },
         (Kind::Items, Wire::Bytes(bytes)) => {
-            let mut items = Vec::new();
-            let mut reader = Reader(bytes);
-            while let Some((number, wire)) = reader.field()? {
-                if let (1, Wire::Bytes(text)) = (number, wire) {
-                    items.push(Value::String(utf8(text)?));
-                }
-            }
-            Value::Array(items)
+            wrapped(bytes)?.into_iter().map(utf8).collect::<Result<_, _>>()?
         }
         (Kind::Message(index), Wire::Bytes(bytes)) => {
             let mut object = Map::new();
@@ -369,6 +339,18 @@ fn value(kind: Kind, wire: Wire<'_>, depth: usize) -> Result<Value, Error> {
         }
         _ => return Err(Error::Malformed),
     })
+}
+
+/// Returns the values of a message that only wraps bytes in its field 1.
+fn wrapped(message: &[u8]) -> Result<Vec<&[u8]>, Error> {
+    let mut values = Vec::new();
+    let mut reader = Reader(message);
+    while let Some(field) = reader.field()? {
+        if let (1, Wire::Bytes(value)) = field {
+            values.push(value);
+        }
+    }
+    Ok(values)
 }
 
 /// `Time { seconds = 1, nanos = 2 }`; the zero time is an empty message and becomes null.

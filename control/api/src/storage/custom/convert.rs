@@ -87,15 +87,13 @@ impl Storage {
     /// object's resource.
     pub(crate) async fn in_version(&self, resource: &Resource, mut object: Value) -> Result<Value, Status> {
         let api_version = api_version_of(resource);
-        let Some(custom) = resource
-            .custom
-            .as_ref()
-            .filter(|_| object["apiVersion"] != *api_version)
-        else {
-            resource.strategy.from_storage(&mut object);
-            return Ok(object);
-        };
-        self.convert_one(&custom.definition, object, &api_version).await
+        if let Some(custom) = &resource.custom
+            && object["apiVersion"] != *api_version
+        {
+            return self.convert_one(&custom.definition, object, &api_version).await;
+        }
+        resource.strategy.from_storage(&mut object);
+        Ok(object)
     }
 
     /// An object in the version in which it is to be stored.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 use skiff_resources::{Resource, custom};
-use skiff_store::{Compare, Entry, Range, Revision};
+use skiff_store::{Compare, Entry, Revision};
 
 use crate::{
     status::Status,
@@ -125,12 +125,9 @@ impl Storage {
     pub fn load_definitions(&self) {
         let definitions = &self.inner.definitions;
         let _loading = definitions.loading.lock();
-        let range = Range {
-            prefix: skiff_store::key::prefix(GROUP, PLURAL, None),
-            ..Range::default()
-        };
+        let prefix = skiff_store::key::prefix(GROUP, PLURAL, None);
         // A range at the newest revision fails only when the store is closed.
-        let Ok(page) = self.store().range(&range) else {
+        let Ok(page) = self.scan(prefix) else {
             return;
         };
         let is_current = {
@@ -175,7 +172,7 @@ impl Storage {
         // The status can be written by hand, and must not lead to the objects of another resource.
         let is_served = custom::is_established(&crd)
             && entry.key == definition_key(group, plural)
-            && self.any_version(group, plural).is_none();
+            && self.built_in(group, plural).is_err();
         let source = is_served.then(|| Source {
             uid: meta::uid(&crd).to_owned(),
             generation: crd["metadata"]["generation"].clone(),
@@ -197,7 +194,7 @@ impl Storage {
 
     /// Keeps the catalog up to date until the store closes.
     pub(crate) async fn follow_definitions(&self) {
-        let Some(resource) = self.any_version(GROUP, PLURAL) else {
+        let Ok(resource) = self.built_in(GROUP, PLURAL) else {
             return;
         };
         let mut follower = self.follow(resource, |_| false);

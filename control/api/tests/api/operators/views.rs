@@ -1,4 +1,4 @@
-//! What webhooks see of a request, and clients of a Scale. The expected values are kube-apiserver 1.34's.
+//! A request as webhooks see it, and a Scale as clients do. The expected values are kube-apiserver 1.34's.
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};

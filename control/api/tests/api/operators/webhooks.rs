@@ -442,25 +442,25 @@ async fn no_webhook_sees_a_review() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_generated_name_that_is_taken_is_generated_again() -> anyhow::Result<()> {
     let (cluster, admin, _controllers) = cluster().await?;
-    let rival = admin.clone();
+    let racer = admin.clone();
     let is_first = Arc::new(AtomicBool::new(true));
     let server = TlsServer::start(move |request| {
-        let rival = rival.clone();
+        let racer = racer.clone();
         let is_first = is_first.swap(false, Ordering::Relaxed);
         async move {
             let body = request.collect().await.unwrap().to_bytes();
             let mut review: Value = serde_json::from_slice(&body).unwrap();
             if is_first {
                 let taken = json!({"metadata": {"name": review["request"]["name"]}});
-                create(&rival, MAPS, taken).await.unwrap();
+                create(&racer, MAPS, taken).await.unwrap();
             }
             review["response"] = json!({"uid": review["request"]["uid"], "allowed": true});
             Ok(http::Response::new(Full::from(review.to_string())))
         }
     })
     .await?;
-    let mut hook = webhook(&WebhookServer::start(admission).await?, "rival", &["configmaps"]);
-    hook["clientConfig"] = server.client_config("rival");
+    let mut hook = webhook(&WebhookServer::start(admission).await?, "racer", &["configmaps"]);
+    hook["clientConfig"] = server.client_config("racer");
     configure(&admin, "validating", &[hook]).await?;
 
     let object = json!({"metadata": {"generateName": "map-", "labels": {"hooked": "yes"}}});

@@ -168,7 +168,9 @@ async fn a_tenants_write_of_a_controllers_key_is_accepted_and_has_no_effect() ->
             ];
         }
         for step in 0..20 {
-            if let Some(owner) = owners.choose(rng).filter(|_| step % 4 == 2) {
+            if let Some(owner) = owners.choose(rng)
+                && step % 4 == 2
+            {
                 expected = json!(format!("real-{step}"));
                 let patch = json!({"metadata": {"annotations": {key: expected}}});
                 assert_eq!(owner.patch(&path, MERGE, &patch).await?.code, 200, "{key}");

@@ -122,7 +122,7 @@ async fn a_node_gets_tokens_only_for_audiences_that_the_pod_names() -> anyhow::R
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_other_nodes_pods_a_node_sees_only_what_network_policies_need() -> anyhow::Result<()> {
+async fn a_node_sees_only_what_network_policies_need_of_other_nodes_pods() -> anyhow::Result<()> {
     let (cluster, admin) = cluster().await?;
     let node = node(&cluster)?;
     let pods = format!("{DEFAULT}/pods");

@@ -105,7 +105,7 @@ async fn an_applied_zero_conflicts_with_any_other_owner() -> anyhow::Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deployment_of_release_0_1_0_keeps_its_generation_and_template() -> anyhow::Result<()> {
+async fn a_deployment_of_release_0_1_0_keeps_its_generation_when_written_back() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let admin = cluster.admin()?;
     let path = format!("{DEPLOYMENTS}/web");
@@ -126,7 +126,7 @@ async fn a_deployment_of_release_0_1_0_keeps_its_generation_and_template() -> an
         .patch(&path, MERGE, &json!({"spec": {"replicas": 3}}))
         .await?
         .json();
-    assert_eq!(scaled["spec"]["template"], old["spec"]["template"]);
+    assert_eq!(scaled["spec"]["template"], canonical["spec"]["template"]);
 
     let relabel = json!({"spec": {"template": {"metadata": {"labels": {"v": "2"}}}}});
     let changed = admin.patch(&path, MERGE, &relabel).await?.json();

@@ -124,9 +124,9 @@ async fn a_member_that_is_behind_decides_nothing_by_what_it_shows() -> anyhow::R
     let one = format!("{maps}/m");
     let short = format!("{maps}/short");
     let named = |name: &str, value: &str| json!({"metadata": {"name": name}, "data": {"k": value}});
-    let of = async |client: &Client| anyhow::Ok(client.get(&one).await?.json()["data"]["k"].clone());
+    let read = async |client: &Client| anyhow::Ok(client.get(&one).await?.json()["data"]["k"].clone());
     assert_eq!(other.post(&maps, &named("m", "one")).await?.code, 201);
-    assert_eq!(of(&client).await?, "one");
+    assert_eq!(read(&client).await?, "one");
 
     // The stale state equals the requested one, so the write looks like a no-op.
     network.hold();
@@ -135,14 +135,14 @@ async fn a_member_that_is_behind_decides_nothing_by_what_it_shows() -> anyhow::R
     let back = network
         .behind(client.patch(&one, "merge-patch+json", &patch))
         .await?;
-    assert_eq!((back.code, of(&other).await?), (200, json!("one")));
+    assert_eq!((back.code, read(&other).await?), (200, json!("one")));
 
     // The member does not know the revision that the client has seen.
     network.hold();
     let mut seen = other.put(&one, &named("m", "three")).await?.json();
     seen["data"]["k"] = json!("four");
     let next = network.behind(client.put(&one, &seen)).await?;
-    assert_eq!((next.code, of(&other).await?), (200, json!("four")));
+    assert_eq!((next.code, read(&other).await?), (200, json!("four")));
 
     // The member has not seen the namespace yet.
     network.hold();

@@ -1,4 +1,4 @@
-//! What a ServiceAccount gives and forbids its pods, and the life of its tokens.
+//! The rights and limits that a ServiceAccount gives its pods, and the life of its tokens.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};

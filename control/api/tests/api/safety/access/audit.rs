@@ -1,4 +1,4 @@
-//! What impersonation and Pod Security write to the audit log.
+//! The audit log's records of impersonation and Pod Security.
 
 use serde_json::{Value, json};
 use skiff_api::audit;

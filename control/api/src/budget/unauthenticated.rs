@@ -1,6 +1,6 @@
 //! The budget of requests that wait without a known user, and so have no tenant to charge.
 //!
-//! [`Strangers::serve`] wraps the whole work of a request, so it covers every wait: for an issuer's keys, for
+//! [`UnauthenticatedBudget::serve`] wraps the whole work of a request, so it covers every wait: for an issuer's keys, for
 //! the store, for a seat or for the body of a join. A request that never waits is never charged, so a flood
 //! locks out no token that can be verified at once. When there is no room, the address that holds the most
 //! gives way, so floods from several addresses lock out no join either.
@@ -43,7 +43,7 @@ pub(crate) const HTTP2_WINDOW: u32 = 1 << 20;
 pub(crate) const HTTP1_BUFFER: usize = 128 << 10;
 
 /// The memory that requests without a known user hold, by client address.
-pub(crate) struct Strangers {
+pub(crate) struct UnauthenticatedBudget {
     requests: Allowance,
     waiting: Mutex<WaitingRequests>,
     refusals: Allowance,
@@ -102,7 +102,7 @@ impl WaitingRequests {
 
 /// The room of one waiting request, which is freed when this is dropped.
 struct WaitingSlot<'a> {
-    strangers: &'a Strangers,
+    unauthenticated: &'a UnauthenticatedBudget,
     address: String,
     number: u64,
     eviction: Arc<Eviction>,
@@ -110,19 +110,22 @@ struct WaitingSlot<'a> {
 
 impl Drop for WaitingSlot<'_> {
     fn drop(&mut self) {
-        self.strangers.waiting.lock().remove(&self.address, self.number);
+        self.unauthenticated
+            .waiting
+            .lock()
+            .remove(&self.address, self.number);
     }
 }
 
 /// The sender of one request, until its user is known.
-pub(crate) struct Stranger {
+pub(crate) struct RequestSender {
     address: IpAddr,
     /// The memory of the request while it waits.
     cost: usize,
     is_known: AtomicBool,
 }
 
-impl Stranger {
+impl RequestSender {
     pub(crate) fn new<B: http_body::Body>(address: IpAddr, request: &Request<B>) -> Self {
         let target = request
             .uri()
@@ -167,7 +170,7 @@ impl Stranger {
     }
 }
 
-impl Default for Strangers {
+impl Default for UnauthenticatedBudget {
     fn default() -> Self {
         Self {
             requests: Allowance::new(BYTES),
@@ -177,7 +180,7 @@ impl Default for Strangers {
     }
 }
 
-impl Strangers {
+impl UnauthenticatedBudget {
     /// Runs `work`, and charges its sender from the first wait until the user is known.
     ///
     /// # Errors
@@ -185,7 +188,7 @@ impl Strangers {
     /// any more.
     pub(crate) async fn serve<T>(
         &self,
-        sender: &Stranger,
+        sender: &RequestSender,
         mut work: Pin<&mut impl Future<Output = Result<T, Status>>>,
     ) -> Result<T, Status> {
         let mut room = None;
@@ -223,7 +226,7 @@ impl Strangers {
             .ok_or_else(too_many)
     }
 
-    fn admit(&self, sender: &Stranger) -> Option<WaitingSlot<'_>> {
+    fn admit(&self, sender: &RequestSender) -> Option<WaitingSlot<'_>> {
         let address = client(sender.address);
         let mut waiting = self.waiting.lock();
         let charge = loop {
@@ -242,7 +245,7 @@ impl Strangers {
             .requests
             .insert(number, (sender.cost, charge, Arc::clone(&eviction)));
         Some(WaitingSlot {
-            strangers: self,
+            unauthenticated: self,
             address,
             number,
             eviction,
@@ -275,10 +278,11 @@ mod tests {
 
     /// Starts a request that never ends. Returns it, unless it was refused.
     fn waiting(
-        strangers: &Strangers,
-        sender: Stranger,
+        unauthenticated: &UnauthenticatedBudget,
+        sender: RequestSender,
     ) -> Option<impl Future<Output = Result<(), Status>> + Unpin> {
-        let mut request = Box::pin(async move { strangers.serve::<()>(&sender, pin!(pending())).await });
+        let mut request =
+            Box::pin(async move { unauthenticated.serve::<()>(&sender, pin!(pending())).await });
         match (&mut request).now_or_never() {
             Some(outcome) => outcome
                 .map_err(|status| assert_eq!(status.code, 429))
@@ -290,7 +294,7 @@ mod tests {
 
     #[test]
     fn a_flood_holds_half_and_stops_no_other_address_and_no_request_that_is_known_or_prompt() {
-        let strangers = Strangers::default();
+        let unauthenticated = UnauthenticatedBudget::default();
         for seed in 0..20 {
             let random = &mut StdRng::seed_from_u64(seed);
             let [parameters, token, body] = [(); 3].map(|()| 1 << random.random_range(0..15));
@@ -298,47 +302,51 @@ mod tests {
                 .header("authorization", "a".repeat(token))
                 .body("a".repeat(body))
                 .unwrap();
-            let sender = |client| Stranger::new(address(client), &request);
-            let flood = Vec::from_iter(std::iter::from_fn(|| waiting(&strangers, sender(1))));
+            let sender = |client| RequestSender::new(address(client), &request);
+            let flood = Vec::from_iter(std::iter::from_fn(|| waiting(&unauthenticated, sender(1))));
             let held = parameters * size_of::<(String, String)>() + token + body;
             assert!(
                 (1..=1024).contains(&flood.len()) && flood.len() * held <= BYTES / 2,
                 "seed {seed}"
             );
 
-            assert!(waiting(&strangers, sender(2)).is_some(), "seed {seed}");
+            assert!(waiting(&unauthenticated, sender(2)).is_some(), "seed {seed}");
             let known = sender(1);
             known.identify();
-            assert!(waiting(&strangers, known).is_some(), "seed {seed}");
-            let prompt = strangers.serve(&sender(1), pin!(async { Ok(()) })).now_or_never();
+            assert!(waiting(&unauthenticated, known).is_some(), "seed {seed}");
+            let prompt = unauthenticated
+                .serve(&sender(1), pin!(async { Ok(()) }))
+                .now_or_never();
             assert!(matches!(prompt, Some(Ok(()))), "seed {seed}");
         }
     }
 
     #[test]
     fn floods_from_many_addresses_give_way_to_a_newcomer_and_stay_within_the_budget() {
-        let strangers = Strangers::default();
-        let sender = |client, body| Stranger::new(address(client), &Request::new("a".repeat(body)));
+        let unauthenticated = UnauthenticatedBudget::default();
+        let sender = |client, body| RequestSender::new(address(client), &Request::new("a".repeat(body)));
         let mut floods = Vec::new();
         for client in 1..40 {
             for body in [60_000, 1] {
-                floods.extend(std::iter::from_fn(|| waiting(&strangers, sender(client, body))));
+                floods.extend(std::iter::from_fn(|| {
+                    waiting(&unauthenticated, sender(client, body))
+                }));
             }
         }
-        let mut join = waiting(&strangers, sender(200, 2000)).expect("room for a newcomer");
-        floods.extend(std::iter::from_fn(|| waiting(&strangers, sender(41, 1))));
+        let mut join = waiting(&unauthenticated, sender(200, 2000)).expect("room for a newcomer");
+        floods.extend(std::iter::from_fn(|| waiting(&unauthenticated, sender(41, 1))));
         assert!((&mut join).now_or_never().is_none(), "the join still waits");
         let before = floods.len();
         floods.retain_mut(|request| request.now_or_never().is_none());
         assert!(floods.len() < before && floods.len() * REQUEST_BYTES <= BYTES);
         drop((floods, join));
-        assert!(strangers.waiting.lock().clients.is_empty());
+        assert!(unauthenticated.waiting.lock().clients.is_empty());
     }
 
     #[test]
     fn long_refusals_count_until_they_are_sent() {
-        let strangers = Strangers::default();
-        let refusal = |length| strangers.charge_refusal(address(1), length).ok();
+        let unauthenticated = UnauthenticatedBudget::default();
+        let refusal = |length| unauthenticated.charge_refusal(address(1), length).ok();
         let unsent = Vec::from_iter(std::iter::from_fn(|| refusal(1 << 20)));
         assert_eq!(unsent.len(), 16);
         assert!(refusal(SMALL - 1).is_some());
