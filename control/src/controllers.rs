@@ -99,14 +99,6 @@ impl ControllerApi {
     }
 }
 
-fn target<'a>(resource: &'a Resource, namespace: &'a str, name: &'a str) -> Target<'a> {
-    Target {
-        resource,
-        namespace,
-        name,
-    }
-}
-
 #[async_trait]
 impl Api for ControllerApi {
     fn kinds(&self) -> Vec<Arc<ResourceKind>> {
@@ -153,7 +145,7 @@ impl Api for ControllerApi {
                 .map(Arc::new);
         }
         self.registry
-            .get_value(&target(&*self.row(r)?, namespace, name))
+            .get_value(&Target::new(&*self.row(r)?, namespace, name))
             .await
             .map_err(error)
     }
@@ -218,7 +210,7 @@ impl Api for ControllerApi {
         object: &Value,
     ) -> Result<Arc<Value>, ApiError> {
         let row = self.row(r)?;
-        let target = target(
+        let target = Target::new(
             &row,
             text(object, "metadata.namespace"),
             text(object, "metadata.name"),
@@ -256,7 +248,7 @@ impl Api for ControllerApi {
             force: false,
         };
         let row = self.row(r)?;
-        let target = target(&row, namespace, name);
+        let target = Target::new(&row, namespace, name);
         let written = self
             .registry
             .patch(&self.ctx, &target, part(subresource), &patch)
@@ -294,7 +286,7 @@ impl Api for ControllerApi {
             ..DeleteOptions::default()
         };
         let row = self.row(r)?;
-        let target = target(&row, namespace, name);
+        let target = Target::new(&row, namespace, name);
         self.registry
             .delete(&self.ctx, &target, &options)
             .await
@@ -303,15 +295,11 @@ impl Api for ControllerApi {
     }
 
     async fn evict(&self, namespace: &str, name: &str, uid: &str) -> Result<(), ApiError> {
-        let pods = self.row(ResourceName {
-            group: "",
-            version: "v1",
-            plural: "pods",
-        })?;
+        let pods = self.registry.built_in("", "pods").map_err(error)?;
         let mut options = DeleteOptions::default();
         options.preconditions.uid = Some(uid.into());
         self.registry
-            .evict(&self.ctx, &target(&pods, namespace, name), &options)
+            .evict(&self.ctx, &Target::new(pods, namespace, name), &options)
             .await
             .map_err(error)
     }
@@ -332,7 +320,7 @@ impl Api for ControllerApi {
         if row.strategy.scale().is_none() {
             return Ok(None);
         }
-        let scale = self.registry.get_scale(&target(&row, namespace, name)).await;
+        let scale = self.registry.get_scale(&Target::new(&row, namespace, name)).await;
         scale.map(Some).map_err(error)
     }
 
@@ -350,7 +338,7 @@ impl Api for ControllerApi {
             return Box::pin(update).await.map(drop).map_err(error);
         }
         let row = self.row(r)?;
-        let target = target(&row, namespace, name);
+        let target = Target::new(&row, namespace, name);
         let written = self.registry.update_scale(&self.ctx, &target, scale).await;
         written.map(drop).map_err(error)
     }

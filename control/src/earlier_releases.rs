@@ -1,10 +1,10 @@
-//! Code that exists only for the members of earlier releases.
+//! Support for the records that earlier releases stored, and for the members that run 0.5.0.
 
 use skiff_store::format;
 
-use crate::members::version::Version;
+use crate::{members::version::Version, peers::DialError};
 
-/// Release 0.1.0, the only one that does not publish its version.
+/// The records and join requests of release 0.1.0 have no version.
 impl Default for Version {
     fn default() -> Self {
         Self {
@@ -14,11 +14,9 @@ impl Default for Version {
     }
 }
 
-/// The words by which a member of release 0.4.0 or earlier recognises its removal. Refusals keep them.
-pub(crate) const REMOVED_WORDS: &str = "was removed from the cluster";
-
-/// Whether a refusal says that this member was removed. A member of release 0.4.0 or earlier sends no cause,
-/// so there is only the message to go by.
-pub(crate) fn reports_removal(message: &str) -> bool {
-    message.contains(REMOVED_WORDS)
+/// Whether a member refused a request for its health report because it runs 0.5.0, which has none.
+///
+/// Remove in the release after 0.6.0.
+pub(crate) fn lacks_health_report(error: &DialError) -> bool {
+    matches!(error, DialError::Refused { code: 404, .. })
 }

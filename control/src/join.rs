@@ -13,21 +13,12 @@ use crate::{
 
 /// Signs with the cluster's CA.
 pub struct Signer {
-    pki: Arc<Pki>,
-    membership: Arc<Membership>,
-    facts: ClusterFacts,
+    pub(crate) pki: Arc<Pki>,
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) facts: ClusterFacts,
 }
 
 impl Signer {
-    /// Creates a signer with this member's keys.
-    pub fn new(pki: Arc<Pki>, membership: Arc<Membership>, facts: ClusterFacts) -> Self {
-        Self {
-            pki,
-            membership,
-            facts,
-        }
-    }
-
     fn sign(&self, node: &str, csr_pem: &str) -> Result<String, JoinError> {
         self.pki.sign_node(node, csr_pem).map_err(|error| match error {
             PkiError::Request(reason) => JoinError::Refused(reason),

@@ -8,13 +8,16 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use serde_json::{Value, json};
+use skiff_api::keyspace;
 use skiff_backup_repository::{SECRET_NAMESPACE, SECRET_PREFIX};
 use skiff_controllers::{
     RETAINED_BY_RESTORE, SNAPSHOT_CONTENT, pause_retention, record_restore, withdraw_volume_orders,
 };
+use skiff_formats::json::{list, text};
+use skiff_objects::Conditions as _;
 use skiff_protocol::names::node::CONTROL_PLANE;
 use skiff_protocol::volume::{BACKUP_KEEP, Gap, INVENTORY, INVENTORY_PENDING, RESTORES, UNCONFIRMED_RESTORE};
-use skiff_store::{Entry, Error, Op, Range, Store, StoredEntry, Txn, key};
+use skiff_store::{Entry, Error, Op, Range, Store, StoredEntry, key};
 
 use crate::later_policies::LaterPolicies;
 
@@ -53,13 +56,13 @@ pub(crate) async fn retain_volumes(store: &Store, is_copy: bool, later: &LaterPo
         state.withdraw_orders(&mut volume, has_repository);
         if state.is_losing_data(&volume) {
             tracing::warn!(
-                volume = text(&volume["metadata"]["name"]),
+                volume = text(&volume, "metadata.name"),
                 "a deletion was pending in the restored state; the volume's reclaim policy is now Retain"
             );
             retain(&mut volume);
         } else if later.may_retain(&volume, entry.mod_revision, revision, is_one_machine) {
             tracing::warn!(
-                volume = text(&volume["metadata"]["name"]),
+                volume = text(&volume, "metadata.name"),
                 "the volume may have been retained since the restored state; its reclaim policy is now Retain"
             );
             retain(&mut volume);
@@ -109,11 +112,7 @@ async fn record_gap(store: &Store, entries: &[Entry], is_copy: bool) -> Result<(
 }
 
 async fn put(store: &Store, entry: &Entry, kind: &str, object: Value) -> Result<(), Error> {
-    let txn = Txn {
-        compare: Vec::new(),
-        ops: vec![Op::Put(entry.key.clone(), stored(kind, object))],
-    };
-    store.commit(txn).await.map(drop)
+    keyspace::commit(store, None, Op::Put(entry.key.clone(), stored(kind, object))).await
 }
 
 /// Indexes the stored objects by name, whatever their kind and namespace.
@@ -146,14 +145,14 @@ impl<'a> State<'a> {
     /// Returns the claim with its retention paused, if it has one that is not paused yet.
     fn with_paused_retention(&self, mut claim: Value) -> Option<Value> {
         let spec = &claim["spec"];
-        let inherited = match self.get("", "persistentvolumes", "", text(&spec["volumeName"])) {
+        let inherited = match self.get("", "persistentvolumes", "", text(spec, "volumeName")) {
             Some(mut volume) => volume["metadata"]["annotations"].take(),
             None => self
                 .get(
                     "storage.k8s.io",
                     "storageclasses",
                     "",
-                    text(&spec["storageClassName"]),
+                    text(spec, "storageClassName"),
                 )
                 .map_or(Value::Null, |mut class| class["parameters"].take()),
         };
@@ -175,8 +174,8 @@ impl<'a> State<'a> {
         let claim = self.get(
             "",
             "persistentvolumeclaims",
-            text(&reference["namespace"]),
-            text(&reference["name"]),
+            text(reference, "namespace"),
+            text(reference, "name"),
         );
         // Only an object without annotations gives `None`, because the API server stores only strings there.
         let read = |object: &Value| serde_json::from_value(object["metadata"]["annotations"].clone()).ok();
@@ -199,16 +198,16 @@ impl<'a> State<'a> {
             return false;
         }
         let reference = &volume["spec"]["claimRef"];
-        if text(&reference["uid"]).is_empty() {
+        if text(reference, "uid").is_empty() {
             return false;
         }
-        let namespace = text(&reference["namespace"]);
-        let name = text(&reference["name"]);
+        let namespace = text(reference, "namespace");
+        let name = text(reference, "name");
         let claim = self.get("", "persistentvolumeclaims", namespace, name);
         let Some(claim) = claim.filter(|claim| claim["metadata"]["uid"] == reference["uid"]) else {
             return true;
         };
-        let bound = text(&claim["spec"]["volumeName"]);
+        let bound = text(&claim, "spec.volumeName");
         let parent = self.get("", "namespaces", "", namespace);
         (!bound.is_empty() && volume["metadata"]["name"] != bound)
             || parent.is_none_or(|parent| is_ending(&parent))
@@ -221,7 +220,7 @@ impl<'a> State<'a> {
     /// the reclaim policy.
     fn has_ending_snapshot(&self, volume: &Value) -> bool {
         const GROUP: &str = "snapshot.storage.k8s.io";
-        let name = text(&volume["metadata"]["annotations"][SNAPSHOT_CONTENT]);
+        let name = text(&volume["metadata"]["annotations"][SNAPSHOT_CONTENT], "");
         let Some(entry) = self.entry(GROUP, "volumesnapshotcontents", "", name) else {
             return false;
         };
@@ -230,7 +229,7 @@ impl<'a> State<'a> {
             return false;
         }
         let reference = &content["spec"]["volumeSnapshotRef"];
-        let namespace = text(&reference["namespace"]);
+        let namespace = text(reference, "namespace");
         is_ending(&content)
             || self
                 .get("", "namespaces", "", namespace)
@@ -248,8 +247,8 @@ impl<'a> State<'a> {
             if is_ending(&object) {
                 return true;
             }
-            for reference in items(&object["metadata"]["ownerReferences"]) {
-                if seen.insert(text(&reference["uid"]).to_owned()) {
+            for reference in list(&object, "metadata.ownerReferences") {
+                if seen.insert(text(reference, "uid").to_owned()) {
                     let Some(owner) = self.owner(namespace, reference) else {
                         return true;
                     };
@@ -263,7 +262,7 @@ impl<'a> State<'a> {
     /// Finds the owner that `reference` names. An owner that cannot be read, or whose
     /// CustomResourceDefinition is being deleted or cannot be read, counts as gone.
     fn owner(&self, namespace: &str, reference: &Value) -> Option<Value> {
-        self.named(text(&reference["name"])).find_map(|entry| {
+        self.named(text(reference, "name")).find_map(|entry| {
             let parts: Vec<_> = str::from_utf8(&entry.key).ok()?.split('/').collect();
             let ["", _, group, plural, scope, _] = parts[..] else {
                 return None;
@@ -303,8 +302,7 @@ impl<'a> State<'a> {
 
 /// Whether an object is being deleted, or is a finished Job that will be.
 fn is_ending(object: &Value) -> bool {
-    let is_finished = items(&object["status"]["conditions"])
-        .any(|found| matches!(text(&found["type"]), "Complete" | "Failed") && found["status"] == "True");
+    let is_finished = object.has_condition("Complete", "True") || object.has_condition("Failed", "True");
     !object["metadata"]["deletionTimestamp"].is_null()
         || (is_finished && !object["spec"]["ttlSecondsAfterFinished"].is_null())
 }
@@ -346,14 +344,6 @@ fn parse(entry: &Entry) -> Option<Value> {
             None
         }
     }
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-fn items(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
 }
 
 #[cfg(test)]

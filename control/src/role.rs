@@ -3,11 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use skiff_api::{
-    NODE_KEY, Registry, RequestContext, Status, Target,
-    registry::{Patch, PatchFormat},
-};
-use skiff_auth::User;
+use skiff_api::{NODE_KEY, Registry, RequestContext, Status, Target, registry::Patch};
 pub(crate) use skiff_protocol::names::node::{CONTROL_PLANE as LABEL, SERVER};
 use skiff_resources::Part;
 use skiff_store::{Store, key};
@@ -58,13 +54,7 @@ async fn claim(store: &Store, registry: &Registry, node: &LocalNode, member: u64
 }
 
 async fn label(registry: &Registry, node: &LocalNode, member: &str) -> Result<(), Status> {
-    let target = Target {
-        resource: registry
-            .resource("", "v1", "nodes")
-            .ok_or_else(Status::no_such_path)?,
-        namespace: "",
-        name: &node.name,
-    };
+    let target = Target::new(registry.built_in("", "nodes")?, "", &node.name);
     let live = match registry.get_value(&target).await {
         Err(status) if status.code == 404 => return Ok(()),
         found => found?,
@@ -75,17 +65,11 @@ async fn label(registry: &Registry, node: &LocalNode, member: &str) -> Result<()
     if metadata["annotations"][NODE_KEY] != node.key || is_done {
         return Ok(());
     }
-    let patch = Patch {
-        format: PatchFormat::Merge,
-        body: json!({"metadata": {"uid": metadata["uid"], "labels": {LABEL: role.unwrap_or_default()}, "annotations": {SERVER: member}}})
-            .to_string()
-            .into(),
-        force: false,
-    };
-    let user = User::authenticated("system:apiserver", &["system:masters"]);
-    let context = RequestContext::internal(user, "kube-apiserver");
+    let patch = Patch::merge(
+        &json!({"metadata": {"uid": metadata["uid"], "labels": {LABEL: role.unwrap_or_default()}, "annotations": {SERVER: member}}}),
+    );
     registry
-        .patch(&context, &target, Part::Main, &patch)
+        .patch(&RequestContext::server(), &target, Part::Main, &patch)
         .await
         .map(drop)
 }

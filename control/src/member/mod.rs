@@ -310,7 +310,11 @@ fn join_signer(config: &Config, membership: &Arc<Membership>) -> Signer {
         service_cidr: config.service_cidr,
         cluster_domain: config.cluster_domain.clone(),
     };
-    Signer::new(config.pki.clone(), membership.clone(), facts)
+    Signer {
+        pki: config.pki.clone(),
+        membership: membership.clone(),
+        facts,
+    }
 }
 
 impl Member {

@@ -113,6 +113,62 @@ async fn busy_controllers_delay_no_list_and_a_busy_api_no_raft_message() {
 }
 
 #[tokio::test]
+async fn a_server_before_0_5_0_is_refused_at_its_join_and_as_a_member() {
+    use skiff_api::members::{JOIN_PATH, Members as _, StreamKind, VERSION_HEADER};
+
+    let dir = tempfile::tempdir().unwrap();
+    let member = alone(dir.path()).await.unwrap();
+    let pki = Pki::open(&dir.path().join("pki")).unwrap();
+    let join = async |release: &str| {
+        let request = serde_json::json!({"token": pki.server_token(), "name": "other", "address": "127.0.0.1:1",
+            "key": pki.member_key_hash().unwrap(), "version": {"release": release, "log_format": 1}, "fixed": {}});
+        let body = request.to_string().into();
+        member
+            .membership
+            .answer(&http::Method::POST, JOIN_PATH, body)
+            .await
+    };
+    let refusal = join("0.4.0-dev").await.unwrap_err();
+    assert_eq!(refusal.code, 426);
+    assert!(refusal.message.contains("upgrade that machine to 0.5.0 first"));
+    assert!(record::get(&member.store, 2).is_none());
+    assert_eq!(join("0.5.0-dev").await.unwrap()["id"], 2);
+
+    let tls = Tls::start(&pki, 2, SystemTime::now()).unwrap();
+    for (version, code) in [
+        (None, 426),
+        (Some("0.4.0-dev; log-format=1"), 426),
+        (Some("0.5.0-dev; log-format=1"), 101),
+    ] {
+        let tcp = tokio::net::TcpStream::connect(member.peers.advertise())
+            .await
+            .unwrap();
+        let name = rustls::pki_types::ServerName::try_from(crate::pki::member_name(1)).unwrap();
+        let stream = tokio_rustls::TlsConnector::from(tls.client())
+            .connect(name, tcp)
+            .await
+            .unwrap();
+        let mut request = http::Request::get(StreamKind::Raft.path())
+            .header("host", "member")
+            .header("connection", "Upgrade")
+            .header("upgrade", StreamKind::Raft.protocol());
+        if let Some(version) = version {
+            request = request.header(VERSION_HEADER, version);
+        }
+        let request = request
+            .body(http_body_util::Empty::<bytes::Bytes>::new())
+            .unwrap();
+        let mut sender = skiff_http::connection::open(stream).await.unwrap();
+        assert_eq!(
+            sender.send_request(request).await.unwrap().status(),
+            code,
+            "{version:?}"
+        );
+    }
+    member.stop().await;
+}
+
+#[tokio::test]
 async fn a_panic_in_the_renewal_of_certificates_fails_the_member() {
     let dir = tempfile::tempdir().unwrap();
     let find: FindNewAddress = Box::new(|_, _| panic!("on purpose"));

@@ -19,7 +19,7 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use skiff_api::{NODE_KEY, confirmation};
+use skiff_api::{NODE_KEY, confirmation, keyspace};
 use skiff_store::{Compare, Entry, Error, Op, Revision, Store, Txn, key};
 
 use super::{
@@ -75,14 +75,8 @@ pub(crate) async fn link(store: &Store, member: u64, local: &LocalNode) -> Resul
     if stored.as_ref() == Some(&link) || !has_key(&node, &local.key) {
         return Ok(());
     }
-    let txn = Txn {
-        compare: vec![Compare::At(node.key, node.mod_revision)],
-        ops: vec![Op::Put(link_key(member), record::value(&link))],
-    };
-    match store.commit(txn).await {
-        Ok(_) | Err(Error::Conflict { .. }) => Ok(()),
-        Err(error) => Err(error),
-    }
+    let put = Op::Put(link_key(member), record::value(&link));
+    record::ignore_conflict(keyspace::commit(store, Some(keyspace::unchanged(&node)), put).await)
 }
 
 /// If a member's Node has been deleted, returns a transaction that deletes the link as long as that holds.
@@ -142,6 +136,7 @@ struct Observations {
 
 impl Membership {
     /// While this member leads others, removes those that are dead and whose Nodes have been deleted.
+    #[tracing::instrument(skip_all)]
     pub(crate) async fn follow_deleted_nodes(self: Arc<Self>) {
         let mut leadership = self.store.leadership();
         let mut known = self.known();

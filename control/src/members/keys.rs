@@ -16,10 +16,10 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use skiff_api::{AUTHORITY, DATA_KEYS_PREFIX, Registry, Status};
-use skiff_store::{Error, Op, Range, Txn};
+use skiff_api::{AUTHORITY, DATA_KEYS_PREFIX, Registry, Status, keyspace};
+use skiff_store::{Error, Op, Txn};
 
-use super::{Membership, conflict, record};
+use super::{Membership, record};
 use crate::pki::Keys;
 
 const RECORD: &str = "/skiff/keys";
@@ -35,6 +35,7 @@ pub(super) fn has_key(member: u64) -> Bytes {
 
 impl Membership {
     /// Adopts the keys in the record whenever they are newer than this member's.
+    #[tracing::instrument(skip_all)]
     pub async fn follow_keys(self: std::sync::Arc<Self>) {
         loop {
             let watch = self.store.watch(record::PREFIX, self.store.revision());
@@ -99,15 +100,7 @@ impl Membership {
         if !was_rotated || said.is_some_and(|entry| entry.value == stage) {
             return Ok(());
         }
-        let value = skiff_store::Value {
-            bytes: stage,
-            revision_at: None,
-        };
-        let txn = Txn {
-            compare: Vec::new(),
-            ops: vec![Op::Put(key, value)],
-        };
-        self.store.commit(txn).await.map(drop)
+        keyspace::commit(&self.store, None, Op::Put(key, keyspace::plain(stage))).await
     }
 
     /// Replaces the key that encrypts Secrets if it is older than the latest restore, which may have undone
@@ -116,11 +109,7 @@ impl Membership {
         let Some(restore) = self.store.get(record::LAST_RESTORE.as_bytes()) else {
             return Ok(());
         };
-        let range = Range {
-            prefix: DATA_KEYS_PREFIX.into(),
-            ..Range::default()
-        };
-        let keys = self.store.range(&range)?.entries;
+        let keys = keyspace::entries(&self.store, DATA_KEYS_PREFIX)?;
         let registry = self.registry().await?;
         // A snapshot may have been restored without the cluster's `pki`. A key that is made then would be
         // unreadable once the user has brought that directory back.
@@ -138,11 +127,12 @@ impl Membership {
     }
 
     /// Generates new keys. The current ones stay valid.
+    #[tracing::instrument(skip_all)]
     pub(super) async fn rotate_keys(&self) -> Result<Value, Status> {
         self.store.read_barrier().await?;
         self.take_keys().await?;
         if !self.pki.stage().is_settled {
-            return Err(conflict(
+            return Err(Status::conflicting(
                 "the keys from before the last rotation are still valid: run `skiff server rotate-keys --finish` first",
             ));
         }
@@ -157,18 +147,19 @@ impl Membership {
     }
 
     /// Invalidates the previous keys.
+    #[tracing::instrument(skip_all)]
     pub(super) async fn finish_keys(&self, force: bool) -> Result<Value, Status> {
         self.store.read_barrier().await?;
         self.take_keys().await?;
         if self.pki.stage().is_settled {
-            return Err(conflict(
+            return Err(Status::conflicting(
                 "there is nothing to finish: no key rotation is in progress",
             ));
         }
         let registry = self.registry().await?;
         let missing = self.without_new_keys(registry).await?;
         if !missing.is_empty() && !force {
-            return Err(conflict(format!(
+            return Err(Status::conflicting(format!(
                 "still using the previous keys: {}; try again later, remove those that are permanently gone, or pass --force to lock them out",
                 missing.join(", ")
             )));
@@ -179,18 +170,14 @@ impl Membership {
     }
 
     /// Writes the keys and the change to the file key in one transaction.
-    async fn write_keys(&self, keys: &Keys, of_file: Op) -> Result<Value, Status> {
+    async fn write_keys(&self, keys: &Keys, file_key_change: Op) -> Result<Value, Status> {
         let name = Bytes::from_static(RECORD.as_bytes());
         let compare = record::unchanged(&self.store, RECORD);
         let plain = serde_json::to_vec(keys).map_err(Status::internal)?;
         let sealed = self.registry().await?.seal_for_members(&name, &plain)?;
-        let value = skiff_store::Value {
-            bytes: sealed.into(),
-            revision_at: None,
-        };
         let txn = Txn {
             compare: vec![compare],
-            ops: vec![Op::Put(name, value), of_file],
+            ops: vec![Op::Put(name, keyspace::plain(sealed)), file_key_change],
         };
         self.store.commit(txn).await?;
         self.take_keys().await?;
@@ -210,9 +197,7 @@ impl Membership {
                 missing.push(format!("member {} ({})", stored.record.id, stored.record.name));
             }
         }
-        let nodes = registry
-            .resource("", "v1", "nodes")
-            .ok_or_else(Status::no_such_path)?;
+        let nodes = registry.built_in("", "nodes")?;
         let signs = self.pki.pins().into_iter().next().unwrap_or_default();
         for node in registry.list_values(nodes, "").await? {
             if node["metadata"]["annotations"][AUTHORITY] != signs.as_str() {

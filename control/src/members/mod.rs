@@ -27,15 +27,13 @@ use http::Method;
 use serde_json::Value;
 use skiff_api::{
     Registry, Status,
-    members::{Announcement, BoxStream, Certificate, Members, Requester, StreamKind},
-    status::{Cause, Details},
+    members::{Announcement, BoxStream, Certificate, Members, StreamKind},
 };
 use skiff_auth::User;
 use skiff_store::Store;
 use tokio::sync::{Notify, SetOnce, watch};
 
 use crate::{
-    earlier_releases::REMOVED_WORDS,
     peers::{DialError, Peers, TunnelLocations},
     pki::{self, Pki},
 };
@@ -98,26 +96,10 @@ impl Membership {
     }
 }
 
-fn conflict(message: impl Into<String>) -> Status {
-    Status::new(409, "Conflict", message.into())
-}
-
 /// Returns the refusal of a certificate whose key was revoked.
 pub(crate) fn removal_status() -> Status {
-    let cause = Cause {
-        reason: REMOVED_CAUSE.into(),
-        message: String::new(),
-        field: String::new(),
-    };
-    let details = Details {
-        causes: vec![cause],
-        ..Details::default()
-    };
-    let message = format!("the certificate is refused: its owner {REMOVED_WORDS}");
-    Status {
-        details: Some(Box::new(details)),
-        ..Status::new(401, "Unauthorized", message)
-    }
+    let message = "the certificate is refused: its owner was removed from the cluster";
+    Status::new(401, "Unauthorized", message).with_cause(REMOVED_CAUSE, "", "")
 }
 
 #[async_trait]
@@ -185,14 +167,8 @@ impl Members for Membership {
         self.peers.accept(member, kind, announced, stream);
     }
 
-    async fn answer(
-        &self,
-        asker: Requester,
-        method: &Method,
-        path: &str,
-        body: Bytes,
-    ) -> Result<Value, Status> {
-        self.request(asker, method, path, body).await
+    async fn answer(&self, method: &Method, path: &str, body: Bytes) -> Result<Value, Status> {
+        self.request(method, path, body).await
     }
 
     fn id(&self) -> u64 {

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use skiff_store::{Compare, Entry, Error, Op, Range, Revision, Store, Txn, Value, format};
+use skiff_api::keyspace;
+use skiff_store::{Compare, Entry, Error, Op, Revision, Store, Txn, Value, format};
 
 use super::version::{TooOld, Version};
 
@@ -85,28 +86,21 @@ fn removed_key(key: &str) -> Bytes {
     format!("/skiff/removed/{key}").into()
 }
 
-pub(super) fn value(of: &impl Serialize) -> Value {
-    Value {
-        // Plain structures do not fail to serialise.
-        bytes: serde_json::to_vec(of).unwrap_or_default().into(),
-        revision_at: None,
-    }
+pub(super) fn value(record: &impl Serialize) -> Value {
+    // Plain structures do not fail to serialise.
+    keyspace::plain(serde_json::to_vec(record).unwrap_or_default())
 }
 
 /// Records that the store has just been restored or recovered.
 pub(crate) async fn note_restore(store: &Store) -> Result<(), Error> {
-    let txn = Txn {
-        compare: Vec::new(),
-        ops: vec![Op::Put(LAST_RESTORE.into(), value(&true))],
-    };
-    store.commit(txn).await.map(drop)
+    keyspace::commit(store, None, Op::Put(LAST_RESTORE.into(), value(&true))).await
 }
 
 /// Returns the condition that `key` is still as this member has it now.
 pub(super) fn unchanged(store: &Store, key: &'static str) -> Compare {
     let key = Bytes::from_static(key.as_bytes());
-    let revision = store.get(&key).map(|entry| entry.mod_revision);
-    unchanged_since(key, revision)
+    let entry = store.get(&key);
+    keyspace::unchanged_or_absent(key, entry.as_ref())
 }
 
 /// Returns the condition that `key` is still at the revision at which it was read, or still absent (`None`).
@@ -114,6 +108,14 @@ pub(super) fn unchanged_since(key: Bytes, read_at: Option<Revision>) -> Compare 
     match read_at {
         Some(revision) => Compare::At(key, revision),
         None => Compare::Absent(key),
+    }
+}
+
+/// Treats a conflict as success, because the other writer has newer facts.
+pub(super) fn ignore_conflict(written: Result<(), Error>) -> Result<(), Error> {
+    match written {
+        Err(Error::Conflict { .. }) => Ok(()),
+        other => other,
     }
 }
 
@@ -128,12 +130,8 @@ fn stored(entry: &Entry) -> Option<StoredRecord> {
 }
 
 fn entries(store: &Store) -> Vec<Entry> {
-    let range = Range {
-        prefix: Bytes::from_static(RECORDS.as_bytes()),
-        ..Range::default()
-    };
     // Only a read at a given revision can fail.
-    store.range(&range).map(|page| page.entries).unwrap_or_default()
+    keyspace::entries(store, RECORDS).unwrap_or_default()
 }
 
 /// All records that can be parsed, as applied here, by id.
@@ -164,11 +162,12 @@ pub fn is_removed(store: &Store, key: &str) -> bool {
 /// Writes a record that is new (`None`) or was read at a revision.
 pub async fn put(store: &Store, record: &Record, read_at: Option<Revision>) -> Result<(), Error> {
     let key = key_of(record.id);
-    let txn = Txn {
-        compare: vec![unchanged_since(key.clone(), read_at)],
-        ops: vec![Op::Put(key, value(record))],
-    };
-    store.commit(txn).await.map(drop)
+    keyspace::commit(
+        store,
+        Some(unchanged_since(key.clone(), read_at)),
+        Op::Put(key, value(record)),
+    )
+    .await
 }
 
 /// Sets or clears a member's `removing` flag. A concurrent writer wins.
@@ -180,10 +179,7 @@ pub async fn set_removing(store: &Store, id: u64, removing: bool) -> Result<(), 
         removing,
         ..stored.record
     };
-    match put(store, &record, Some(stored.revision)).await {
-        Err(Error::Conflict { .. }) => Ok(()),
-        done => done,
-    }
+    ignore_conflict(put(store, &record, Some(stored.revision)).await)
 }
 
 /// Adds a record under an id that was never used, or updates the one with the same key.
@@ -251,10 +247,7 @@ pub async fn forget(store: &Store, record: &Record) -> Result<(), Error> {
             Op::Put(removed_key(&record.key), value(&record.id)),
         ],
     };
-    match store.commit(txn).await {
-        Ok(_) | Err(Error::Conflict { .. }) => Ok(()),
-        Err(error) => Err(error),
-    }
+    ignore_conflict(store.commit(txn).await.map(drop))
 }
 
 /// Deletes and revokes all members but one. The dropped members must not return with writes that only they
@@ -273,11 +266,7 @@ pub async fn forget_others(store: &Store, id: u64) -> Result<(), Error> {
 
 /// Revokes a key. `whose` is stored for display only.
 pub async fn refuse(store: &Store, key: &str, whose: &serde_json::Value) -> Result<(), Error> {
-    let txn = Txn {
-        compare: Vec::new(),
-        ops: vec![Op::Put(removed_key(key), value(whose))],
-    };
-    store.commit(txn).await.map(drop)
+    keyspace::commit(store, None, Op::Put(removed_key(key), value(whose))).await
 }
 
 #[cfg(test)]

@@ -8,12 +8,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skiff_api::{
     Registry, Status,
-    members::{JOIN_PATH, MEMBERS_PATH, Requester},
+    members::{JOIN_PATH, MEMBERS_PATH},
 };
+use skiff_protocol::release::{self, TooOld};
 use skiff_schema::parse_json;
 
 use super::{
-    Membership, conflict,
+    Membership,
     health::REPORT_PATH,
     record::{self, AddError},
     tasks::POLL_INTERVAL,
@@ -55,18 +56,9 @@ pub struct JoinAnswer {
 }
 
 impl Membership {
-    pub(super) async fn request(
-        &self,
-        asker: Requester,
-        method: &Method,
-        path: &str,
-        body: Bytes,
-    ) -> Result<Value, Status> {
+    pub(super) async fn request(&self, method: &Method, path: &str, body: Bytes) -> Result<Value, Status> {
         if path == JOIN_PATH && *method == Method::POST {
             return self.join(&body).await;
-        }
-        if asker == Requester::Anyone {
-            return Err(Status::unauthorized());
         }
         let rest = path.strip_prefix(MEMBERS_PATH).unwrap_or_default();
         match (method, rest.trim_matches('/')) {
@@ -121,6 +113,11 @@ impl Membership {
         let request: JoinRequest = parse_json(body)
             .and_then(serde_json::from_value)
             .map_err(invalid)?;
+        if !release::is_supported(&request.applicant.version.release) {
+            let refusal = TooOld(format!("the joining server {}", request.applicant.name));
+            tracing::warn!("{refusal}");
+            return Err(refusal.into());
+        }
         for (setting, theirs) in request.fixed.as_object().into_iter().flatten() {
             let ours = &self.fixed[setting];
             if !theirs.is_null() && theirs != ours {
@@ -135,8 +132,8 @@ impl Membership {
         let record = record::add(&self.store, &request.applicant)
             .await
             .map_err(|error| match error {
-                AddError::Removed => Status::new(403, "Forbidden", error.to_string()),
-                AddError::TooOld(_) => conflict(error.to_string()),
+                AddError::Removed => Status::denied(error.to_string()),
+                AddError::TooOld(_) => Status::conflicting(error.to_string()),
                 AddError::Counter(_) => Status::internal(error),
                 AddError::Store(error) => error.into(),
             })?;
@@ -233,7 +230,7 @@ impl Membership {
                     None => return Ok(()),
                     Some(stored) if stored.record.removing => {}
                     Some(_) => {
-                        self.check_removal(id).await.map_err(conflict)?;
+                        self.check_removal(id).await.map_err(Status::conflicting)?;
                         record::set_removing(&self.store, id, true).await?;
                         self.changed.notify_one();
                     }

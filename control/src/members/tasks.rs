@@ -29,6 +29,7 @@ type Publication = (Vec<SocketAddr>, Vec<String>, Instant);
 
 impl Membership {
     /// Follows the records, and saves them for the next start. `identity` is the last saved state.
+    #[tracing::instrument(name = "follow_members", skip_all)]
     pub async fn follow(self: Arc<Self>, data: PathBuf, mut identity: Identity) {
         // Until this member has heard from a leader, its store may be older than the saved identity.
         let mut is_current = false;
@@ -75,7 +76,8 @@ impl Membership {
         }
     }
 
-    /// Keeps this member's address in its record current, until the store closes.
+    /// Keeps this member's address and version in its record current, until the store closes.
+    #[tracing::instrument(skip_all)]
     pub async fn announce(self: Arc<Self>, name: String, key: String) {
         let mut address = self.peers.follow_advertise();
         loop {
@@ -122,6 +124,7 @@ impl Membership {
     }
 
     /// While this member leads, executes the membership plan step by step and publishes the live servers.
+    #[tracing::instrument(name = "lead_members", skip_all)]
     pub async fn lead(self: Arc<Self>) {
         let mut leadership = self.store.leadership();
         let mut published = None;
@@ -162,9 +165,9 @@ impl Membership {
             {
                 tracing::warn!(?step, %error, "membership change failed; retrying");
             }
-            match version::reconcile(&self.store, |id| self.peers.version(id)).await {
-                Ok(()) | Err(Error::Conflict { .. }) => {}
-                Err(error) => tracing::warn!(%error, "failed to record the members' versions; will retry"),
+            let raised = version::reconcile(&self.store, |id| self.peers.version(id)).await;
+            if let Err(error) = record::ignore_conflict(raised) {
+                tracing::warn!(%error, "failed to raise the log format; will retry");
             }
             is_settled &= self.publish(&records, &mut published).await;
         }
@@ -262,8 +265,8 @@ impl Membership {
             .collect();
         let pins = self.pki.pins();
         let now = Instant::now();
-        let is_same = |(at, of, since): &Publication| {
-            (at, of) == (&servers, &pins) && now.duration_since(*since) < PUBLISH_INTERVAL
+        let is_same = |(at, authorities, since): &Publication| {
+            (at, authorities) == (&servers, &pins) && now.duration_since(*since) < PUBLISH_INTERVAL
         };
         if servers.is_empty() || published.as_ref().is_some_and(is_same) {
             return !servers.is_empty();

@@ -14,17 +14,15 @@ impl Membership {
             Role::Agent => self.pki.accepts(token),
             Role::Server => self.pki.accepts_server(token),
         };
-        let Some(id) = join_token::id_of(token).filter(|_| !is_permanent) else {
-            return Ok(is_permanent);
+        if is_permanent {
+            return Ok(true);
+        }
+        let Some(id) = join_token::id_of(token) else {
+            return Ok(false);
         };
         let registry = self.registry().await?;
-        let target = Target {
-            resource: registry
-                .resource("", "v1", "secrets")
-                .ok_or_else(Status::no_such_path)?,
-            namespace: join_token::NAMESPACE,
-            name: &join_token::secret_name(id),
-        };
+        let name = join_token::secret_name(id);
+        let target = Target::new(registry.built_in("", "secrets")?, join_token::NAMESPACE, &name);
         let secret = match registry.get_value(&target).await {
             Err(status) if status.code == 404 => return Ok(false),
             found => found?,

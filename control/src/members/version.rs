@@ -1,10 +1,8 @@
 //! Members' versions, and the rule for raising the cluster's log format.
 //!
 //! ```text
-//! member ── header of its Raft stream ──► leader ── member record ──► all support format N ──► /skiff/log-format = N
+//! member ── header of its Raft stream ──► leader ──► all support format N ──► /skiff/log-format = N
 //! ```
-//! The leader writes the records because release 0.1.0 publishes nothing: a member that was rolled back to it
-//! would otherwise keep the version that it published before.
 
 use std::fmt;
 
@@ -12,12 +10,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use skiff_store::{Compare, Error, Op, Store, Txn, format};
 
-use super::record::{self, Record};
+use super::record;
 
 /// The release that a member runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Version {
-    /// As `skiff --version` prints it. For display only.
+    /// As `skiff --version` prints it.
     pub release: String,
     /// The newest log format that it supports.
     pub log_format: u8,
@@ -79,7 +77,7 @@ pub struct TooOld {
     cluster_format: u8,
 }
 
-/// Records the version that each member runs, then raises the log format as far as all of them support.
+/// Raises the log format as far as all members support.
 ///
 /// `running` gives the version of a member that is connected now. One that is not connected holds the format
 /// back whatever its record says, because it may come back with another binary.
@@ -95,19 +93,8 @@ pub(super) async fn reconcile(store: &Store, running: impl Fn(u64) -> Option<Ver
     };
     let mut supported = Vec::new();
     for stored in records {
-        let version = running(stored.record.id);
-        supported.push(version.as_ref().map(|version| version.log_format));
-        match version {
-            Some(version) if version != stored.record.version => {
-                tracing::info!(member = stored.record.id, %version, "member version changed");
-                let record = Record {
-                    version,
-                    ..stored.record
-                };
-                return record::put(store, &record, Some(stored.revision)).await;
-            }
-            _ => compare.push(Compare::At(record::key_of(stored.record.id), stored.revision)),
-        }
+        supported.push(running(stored.record.id).map(|version| version.log_format));
+        compare.push(Compare::At(record::key_of(stored.record.id), stored.revision));
     }
     // `None` sorts first.
     let common = supported.into_iter().min().flatten();
@@ -127,7 +114,7 @@ pub(super) async fn reconcile(store: &Store, running: impl Fn(u64) -> Option<Ver
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::members::record::{AddError, Applicant};
+    use crate::members::record::{AddError, Applicant, Record};
 
     fn supporting(log_format: u8) -> Version {
         Version {
@@ -184,11 +171,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = three_old_members(dir.path()).await;
         assert_eq!(settle(&store, [Some(2), Some(2), Some(1)]).await, 1);
-        // Member 3 has published format 2, but is down while the last one is upgraded, and comes back rolled
-        // back.
+        // Member 3 has published format 2, but is down while the last one is upgraded, and comes back with
+        // another binary.
         assert_eq!(settle(&store, [Some(2), None, Some(2)]).await, 1);
         assert_eq!(settle(&store, [Some(2), Some(1), Some(2)]).await, 1);
-        assert_eq!(record::get(&store, 3).unwrap().record.version, supporting(1));
         assert_eq!(settle(&store, [Some(3), Some(2), Some(3)]).await, 2);
         assert_eq!(settle(&store, [Some(1), Some(1), Some(1)]).await, 2);
     }

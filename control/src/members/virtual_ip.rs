@@ -9,8 +9,8 @@ use std::{net::Ipv4Addr, time::Duration};
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use skiff_api::{confirmation, members::VIRTUAL_IP_PREFIX};
-use skiff_store::{Compare, Entry, Error, Op, Range, Revision, Store, Txn};
+use skiff_api::{confirmation, keyspace, members::VIRTUAL_IP_PREFIX};
+use skiff_store::{Entry, Error, Op, Revision, Store};
 use skiff_support::chain;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -50,12 +50,8 @@ fn holder_of(lease: &Entry) -> Option<u64> {
 }
 
 fn leases(store: &Store) -> Vec<Entry> {
-    let range = Range {
-        prefix: Bytes::from_static(VIRTUAL_IP_PREFIX.as_bytes()),
-        ..Range::default()
-    };
     // Only a read at a given revision can fail.
-    store.range(&range).map(|page| page.entries).unwrap_or_default()
+    keyspace::entries(store, VIRTUAL_IP_PREFIX).unwrap_or_default()
 }
 
 /// Lists the virtual IPs with their holders. The leases of an unconfirmed copy are those of its original.
@@ -68,11 +64,12 @@ pub(super) fn describe(store: &Store) -> Value {
 
 /// Deletes a lease, unless it has changed.
 async fn delete(store: &Store, lease: &Entry) -> Result<(), Error> {
-    let txn = Txn {
-        compare: vec![Compare::At(lease.key.clone(), lease.mod_revision)],
-        ops: vec![Op::Delete(lease.key.clone(), None)],
-    };
-    store.commit(txn).await.map(drop)
+    keyspace::commit(
+        store,
+        Some(keyspace::unchanged(lease)),
+        Op::Delete(lease.key.clone(), None),
+    )
+    .await
 }
 
 /// Checks once the leases of addresses other than `own`: deletes abandoned ones, as in a restored store, and
@@ -118,6 +115,7 @@ impl Candidate {
         self.release().await;
     }
 
+    #[tracing::instrument(skip_all, fields(address = %self.address))]
     async fn compete<E: std::error::Error>(&mut self, announce: Announce<E>) {
         let address = self.address;
         let mut held_until: Option<Instant> = None;
@@ -126,7 +124,7 @@ impl Candidate {
             confirmation::wait(&self.store).await;
             let begun = Instant::now();
             if held_until.take_if(|until| *until < begun).is_some() {
-                tracing::warn!(%address, "lost the virtual IP, because its lease could not be renewed");
+                tracing::warn!("lost the virtual IP, because its lease could not be renewed");
             }
             let is_held = self.acquire(begun).await;
             let lifetime = ADDRESS_LIFETIME.saturating_sub(begun.elapsed());
@@ -136,7 +134,7 @@ impl Candidate {
             }
             let announced = announce(address, lifetime).map_err(|error| chain(&error));
             if let Err(error) = announced {
-                tracing::warn!(%address, %error, "cannot announce the virtual IP; leaving it to other servers");
+                tracing::warn!(%error, "cannot announce the virtual IP; leaving it to other servers");
                 // An address that is still on the interface keeps its lease until both expire.
                 if held_until.take().is_none() {
                     self.release().await;
@@ -145,7 +143,7 @@ impl Candidate {
                 continue;
             }
             if held_until.replace(begun + ADDRESS_LIFETIME).is_none() {
-                tracing::info!(%address, "holding the virtual IP");
+                tracing::info!("holding the virtual IP");
             }
             tokio::time::sleep_until(begun + RENEW_INTERVAL).await;
         }
@@ -164,7 +162,7 @@ impl Candidate {
         if lease.is_some() && !is_mine && now.duration_since(self.seen.1) < LEASE_DURATION {
             return false;
         }
-        // A sole server has no rival, so it needs no renewals. With a full disk, clients must still reach it
+        // A sole server has no peers, so it needs no renewals. With a full disk, clients must still reach it
         // to delete objects.
         let is_full = self.store.write_error().is_some();
         if self.store.is_alone() && (is_mine || is_full) {
@@ -173,11 +171,13 @@ impl Candidate {
         if is_full {
             return false;
         }
-        let txn = Txn {
-            compare: vec![record::unchanged_since(key.clone(), revision)],
-            ops: vec![Op::Put(key, record::value(&self.me))],
-        };
-        matches!(timeout(WRITE_TIMEOUT, self.store.commit(txn)).await, Ok(Ok(_)))
+        let unchanged = record::unchanged_since(key.clone(), revision);
+        let write = keyspace::commit(
+            &self.store,
+            Some(unchanged),
+            Op::Put(key, record::value(&self.me)),
+        );
+        matches!(timeout(WRITE_TIMEOUT, write).await, Ok(Ok(())))
     }
 
     /// Deletes this member's lease, so that the next holder need not wait. If that fails, the lease expires.

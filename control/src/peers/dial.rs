@@ -17,7 +17,6 @@ use tokio::net::TcpStream;
 
 use super::Peers;
 use crate::{
-    earlier_releases,
     members::{REMOVED_CAUSE, version::Version},
     pki::member_name,
 };
@@ -243,8 +242,7 @@ fn parse_refusal(code: u16, body: &[u8]) -> DialError {
     let status: Value = serde_json::from_slice(body).unwrap_or_default();
     let message = status["message"].as_str().unwrap_or("refused").to_owned();
     let mut causes = status["details"]["causes"].as_array().into_iter().flatten();
-    let has_cause = causes.any(|cause| cause["reason"] == REMOVED_CAUSE);
-    if code == 401 && (has_cause || earlier_releases::reports_removal(&message)) {
+    if code == 401 && causes.any(|cause| cause["reason"] == REMOVED_CAUSE) {
         return DialError::Removed { message };
     }
     DialError::Refused { code, message }
@@ -266,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_removal_is_recognised_by_its_cause_or_by_the_words_of_an_earlier_release() {
+    fn a_removal_is_recognised_by_its_cause() {
         let is_removal = |code, status: &Value| {
             let refusal = parse_refusal(code, status.to_string().as_bytes());
             matches!(refusal, DialError::Removed { .. })
@@ -274,7 +272,7 @@ mod tests {
         let mut status = crate::members::removal_status().to_value();
         assert!(is_removal(401, &status));
         assert!(!is_removal(403, &status));
-        assert!(is_removal(401, &json!({"message": status["message"]})));
+        assert!(!is_removal(401, &json!({"message": status["message"]})));
         status["message"] = "other words".into();
         assert!(is_removal(401, &status));
         assert!(!is_removal(401, &json!({"message": "Unauthorized"})));

@@ -243,8 +243,10 @@ impl Peers {
         if id == self.me {
             return Some(Version::current());
         }
-        let is_alive = self.is_alive(id);
-        Some(self.by_id.lock().get(&id).filter(|_| is_alive)?.version.clone())
+        if !self.is_alive(id) {
+            return None;
+        }
+        Some(self.by_id.lock().get(&id)?.version.clone())
     }
 
     /// Whether a member has sent a message after `moment`, and is still connected.
@@ -274,8 +276,7 @@ impl Peers {
         let Some(peer) = by_id.get_mut(&member) else {
             return;
         };
-        let version = announced.version.as_deref();
-        peer.version = version.map(Version::from_header).unwrap_or_default();
+        peer.version = Version::from_header(&announced.version);
         // An address that cannot be parsed leaves the known one in use.
         if let Some(address) = announced
             .address
@@ -290,17 +291,13 @@ impl Peers {
         drop(by_id);
         let peers = self.clone();
         self.runtime().spawn(async move {
-            let ended = match kind {
-                StreamKind::Raft => {
-                    stop.run_until_cancelled(stream::receive(&peers, member, io))
-                        .await
-                }
-                StreamKind::Snapshot => {
-                    stop.run_until_cancelled(snapshot::receive(&peers, member, io))
-                        .await
+            let receiving = async {
+                match kind {
+                    StreamKind::Raft => stream::receive(&peers, member, io).await,
+                    StreamKind::Snapshot => snapshot::receive(&peers, member, io).await,
                 }
             };
-            if let Some(Err(error)) = ended {
+            if let Some(Err(error)) = stop.run_until_cancelled(receiving).await {
                 tracing::debug!(member, %error, "a member's stream ended");
             }
         });
@@ -339,7 +336,7 @@ impl Peers {
     }
 
     /// Counts a message stream from a member as open until the returned guard is dropped.
-    fn hold_open(&self, member: u64) -> Option<Arc<()>> {
+    fn count_as_open(&self, member: u64) -> Option<Arc<()>> {
         Some(Arc::clone(&self.by_id.lock().get(&member)?.incoming))
     }
 

@@ -47,7 +47,7 @@ pub(super) struct PartialSnapshots {
 
 struct PartialSnapshot {
     /// The snapshot's index, term and length. A different snapshot starts from zero.
-    of: (u64, u64, u64),
+    snapshot: (u64, u64, u64),
     /// The connection that delivers the rest. A partitioned one may linger here long after the sender has
     /// opened the next.
     connection: u64,
@@ -57,16 +57,16 @@ struct PartialSnapshot {
 impl PartialSnapshots {
     /// Registers a connection that resumes a snapshot, superseding the previous one. Returns its number and
     /// the bytes received so far.
-    fn resume(&self, member: u64, of: (u64, u64, u64)) -> (u64, usize) {
+    fn resume(&self, member: u64, snapshot: (u64, u64, u64)) -> (u64, usize) {
         let connection = self.connections.fetch_add(1, Ordering::Relaxed);
         let mut parts = self.parts.lock();
         let bytes = match parts.remove(&member) {
-            Some(part) if part.of == of => part.bytes,
+            Some(part) if part.snapshot == snapshot => part.bytes,
             _ => Vec::new(),
         };
         let there = bytes.len();
         let part = PartialSnapshot {
-            of,
+            snapshot,
             connection,
             bytes,
         };
@@ -101,12 +101,12 @@ impl PartialSnapshots {
     async fn read_snapshot<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         member: u64,
-        of: (u64, u64, u64),
+        snapshot: (u64, u64, u64),
         mut stream: S,
         heard: impl Fn(),
     ) -> io::Result<(Vec<u8>, S)> {
-        let (connection, there) = self.resume(member, of);
-        let mut left = of.2.saturating_sub(there as u64);
+        let (connection, there) = self.resume(member, snapshot);
+        let mut left = snapshot.2.saturating_sub(there as u64);
         if there > 0 {
             tracing::debug!(member, there, left, "going on with a snapshot");
         }
@@ -124,7 +124,7 @@ impl PartialSnapshots {
                 if !self.add(member, connection, &chunk[..read]) {
                     return Err(superseded());
                 }
-                if left == of.2 {
+                if left == snapshot.2 {
                     tracing::debug!(member, left, "taking a snapshot in from the beginning");
                 }
                 left -= read as u64;
@@ -144,6 +144,7 @@ impl PartialSnapshots {
 }
 
 /// Sends the snapshots for one member, one at a time.
+#[tracing::instrument(name = "snapshots", skip_all, fields(member = id))]
 pub(super) async fn send(
     peers: Arc<Peers>,
     id: u64,
@@ -152,29 +153,27 @@ pub(super) async fn send(
 ) {
     while let Some(mut message) = slot.recv().await {
         let data = std::mem::take(&mut message.mut_snapshot().data);
-        tracing::info!(member = id, bytes = data.len(), "sending a snapshot");
+        tracing::info!(bytes = data.len(), "sending a snapshot");
         let mut backoff = RECONNECT_BACKOFF;
         let mut progress = Instant::now();
         let mut reached = 0;
         let status = loop {
             let at = *address.borrow();
-            let attempt = attempt(&peers, id, at, &message, &data, &mut reached).await;
-            match attempt {
-                Ok(()) => break SnapshotStatus::Finish,
-                Err((error, advanced)) => {
-                    if advanced {
-                        progress = Instant::now();
-                    }
-                    tracing::debug!(member = id, reached, error, "sending a snapshot broke off");
-                }
+            let before = reached;
+            let Err(error) = attempt(&peers, id, at, &message, &data, &mut reached).await else {
+                break SnapshotStatus::Finish;
+            };
+            if reached > before {
+                progress = Instant::now();
             }
+            tracing::debug!(reached, error = error.to_string(), "sending a snapshot broke off");
             if progress.elapsed() > STALL_TIMEOUT {
                 break SnapshotStatus::Failure;
             }
             tokio::time::sleep(reconnect_delay(&mut backoff)).await;
         };
         let arrived = status == SnapshotStatus::Finish;
-        tracing::info!(member = id, arrived, "snapshot sent");
+        tracing::info!(arrived, "snapshot sent");
         if let Some(store) = peers.store.get() {
             store.snapshot_sent(id, status);
         }
@@ -192,8 +191,7 @@ pub(super) fn head(message: &Message, length: usize) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-/// Sends the snapshot over one connection. The error says whether this attempt got further than the previous
-/// ones.
+/// Sends the snapshot over one connection. `reached` is the most bytes that any attempt has sent.
 async fn attempt(
     peers: &Peers,
     id: u64,
@@ -201,32 +199,25 @@ async fn attempt(
     message: &Message,
     data: &Bytes,
     reached: &mut usize,
-) -> Result<(), (String, bool)> {
-    let mut stream = peers
-        .open(id, address, StreamKind::Snapshot)
-        .await
-        .map_err(|error| (error.to_string(), false))?;
-    let before = *reached;
-    let work = async {
-        stream.write_all(&head(message, data.len())?).await?;
-        stream.flush().await?;
-        let there = with_stall_timeout(stream.read_u64()).await?;
-        let mut at = usize::try_from(there).unwrap_or(0).min(data.len());
-        while at < data.len() {
-            let end = (at + CHUNK).min(data.len());
-            let chunk = async {
-                stream.write_all(&data[at..end]).await?;
-                stream.flush().await
-            };
-            with_stall_timeout(chunk).await?;
-            at = end;
-            *reached = (*reached).max(at);
-        }
-        with_stall_timeout(stream.read_u8()).await?;
-        Ok(())
-    };
-    let done: io::Result<()> = work.await;
-    done.map_err(|error| (error.to_string(), *reached > before))
+) -> io::Result<()> {
+    let opened = peers.open(id, address, StreamKind::Snapshot).await;
+    let mut stream = opened.map_err(io::Error::other)?;
+    stream.write_all(&head(message, data.len())?).await?;
+    stream.flush().await?;
+    let there = with_stall_timeout(stream.read_u64()).await?;
+    let mut at = usize::try_from(there).unwrap_or(0).min(data.len());
+    while at < data.len() {
+        let end = (at + CHUNK).min(data.len());
+        let chunk = async {
+            stream.write_all(&data[at..end]).await?;
+            stream.flush().await
+        };
+        with_stall_timeout(chunk).await?;
+        at = end;
+        *reached = (*reached).max(at);
+    }
+    with_stall_timeout(stream.read_u8()).await?;
+    Ok(())
 }
 
 /// Applies the stall timeout, since a partitioned peer stays silent forever.
@@ -241,11 +232,14 @@ pub(super) async fn receive(peers: &Peers, member: u64, mut stream: BoxStream) -
     let mut message = skiff_raft::decode(&header).map_err(io::Error::other)?;
     let length = stream.read_u64().await?;
     let meta = message.get_snapshot().get_metadata();
-    let of = (meta.index, meta.term, length);
+    let snapshot = (meta.index, meta.term, length);
     let heard = || {
         peers.note_heard(member);
     };
-    let (bytes, mut stream) = peers.partial.read_snapshot(member, of, stream, heard).await?;
+    let (bytes, mut stream) = peers
+        .partial
+        .read_snapshot(member, snapshot, stream, heard)
+        .await?;
     message.mut_snapshot().data = bytes.into();
     peers.receive(member, message);
     stream.write_u8(1).await?;
@@ -259,12 +253,12 @@ mod tests {
     #[test]
     fn the_next_connection_goes_on_where_the_last_one_hangs() {
         let partials = PartialSnapshots::default();
-        let of = (7, 2, 6);
-        let (first, there) = partials.resume(1, of);
+        let snapshot = (7, 2, 6);
+        let (first, there) = partials.resume(1, snapshot);
         assert_eq!(there, 0);
         assert!(partials.add(1, first, b"abc"));
         // The close of the first connection was lost in the network.
-        let (second, there) = partials.resume(1, of);
+        let (second, there) = partials.resume(1, snapshot);
         assert_eq!(there, 3);
         assert!(!partials.add(1, first, b"late"));
         assert!(partials.take(1, first).is_none());

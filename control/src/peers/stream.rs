@@ -24,6 +24,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 const WARN_AFTER: Duration = Duration::from_secs(2);
 
 /// Keeps a connection to a member and sends it the queued messages.
+#[tracing::instrument(name = "raft_stream", skip_all, fields(member = id))]
 pub(super) async fn send(
     peers: Arc<Peers>,
     id: u64,
@@ -39,15 +40,15 @@ pub(super) async fn send(
         match peers.open(id, at, StreamKind::Raft).await {
             Ok(stream) => {
                 if warnings.ends() {
-                    tracing::info!(member = id, address = %at, "reconnected to a member");
+                    tracing::info!(address = %at, "reconnected to a member");
                 } else {
-                    tracing::debug!(member = id, address = %at, "connected to a member");
+                    tracing::debug!(address = %at, "connected to a member");
                 }
                 backoff.reset();
                 tokio::select! {
                     ended = write(stream, &mut queue) => match ended {
                         Ok(()) => return,
-                        Err(error) => tracing::debug!(member = id, %error, "the stream to a member broke"),
+                        Err(error) => tracing::debug!(%error, "the stream to a member broke"),
                     },
                     _ = address.changed() => {}
                     _ = own_address.changed() => {}
@@ -59,9 +60,9 @@ pub(super) async fn send(
                 }
                 let reason = skiff_support::chain(&error);
                 if warnings.is_due(begun, Instant::now(), &reason) {
-                    tracing::warn!(member = id, address = %at, reason, "cannot connect to a member; retrying");
+                    tracing::warn!(address = %at, reason, "cannot connect to a member; retrying");
                 } else {
-                    tracing::debug!(member = id, address = %at, reason, "can't connect to a member");
+                    tracing::debug!(address = %at, reason, "can't connect to a member");
                 }
             }
         }
@@ -145,7 +146,7 @@ pub(super) async fn write(stream: BoxStream, queue: &mut mpsc::Receiver<Message>
 /// Receives a member's messages until the stream ends.
 pub(super) async fn receive(peers: &Peers, member: u64, stream: BoxStream) -> io::Result<()> {
     let mut stream = BufReader::with_capacity(64 << 10, stream);
-    let _open = peers.hold_open(member);
+    let _open = peers.count_as_open(member);
     loop {
         let frame = read_frame(&mut stream, MAX_FRAME_BYTES).await?;
         let message = skiff_raft::decode(&frame).map_err(io::Error::other)?;

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{DirBuilder, File},
-    io::ErrorKind,
+    io::{self, ErrorKind},
     os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::Path,
 };
@@ -11,27 +11,28 @@ use skiff_support::AtomicFile;
 
 use super::PkiError;
 
+/// Returns the conversion of a failed operation on a file.
+pub(super) fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> PkiError {
+    move |source| PkiError::File {
+        operation,
+        path: path.into(),
+        source,
+    }
+}
+
 /// Creates a directory and its parents, 0700.
 pub(super) fn create_private_dir(dir: &Path) -> Result<(), PkiError> {
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(dir)
-        .map_err(|source| PkiError::File {
-            operation: "create",
-            path: dir.into(),
-            source,
-        })
+        .map_err(failed("create", dir))
 }
 
 /// Waits for the lock of a directory, which is held until the result is dropped.
 pub(super) fn lock(dir: &Path) -> Result<File, PkiError> {
     let locked = File::open(dir).and_then(|dir| dir.lock().map(|()| dir));
-    locked.map_err(|source| PkiError::File {
-        operation: "lock",
-        path: dir.into(),
-        source,
-    })
+    locked.map_err(failed("lock", dir))
 }
 
 /// Reads a file, creating it first if it is missing.
@@ -50,13 +51,8 @@ pub(super) fn read_or_make(
 /// Reads a file; `None` if it is missing.
 pub(super) fn read(path: &Path) -> Result<Option<String>, PkiError> {
     match std::fs::read_to_string(path) {
-        Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(PkiError::File {
-            operation: "read",
-            path: path.into(),
-            source,
-        }),
+        read => read.map(Some).map_err(failed("read", path)),
     }
 }
 
@@ -71,11 +67,6 @@ pub fn write_private(path: &Path, text: &str) -> Result<(), PkiError> {
 
 /// As [`write_private`].
 pub(super) fn write_private_bytes(path: &Path, bytes: &[u8]) -> Result<(), PkiError> {
-    let failed = |source| PkiError::File {
-        operation: "write",
-        path: path.into(),
-        source,
-    };
     // A file that cannot be read is replaced, because the caller has its whole content.
     let is_private = path
         .metadata()
@@ -91,5 +82,5 @@ pub(super) fn write_private_bytes(path: &Path, bytes: &[u8]) -> Result<(), PkiEr
             None => Ok(()),
         }
     };
-    write().map_err(failed)
+    write().map_err(failed("write", path))
 }

@@ -38,11 +38,7 @@ impl Authorities {
                 Ok(true) | Err(_) => ErrorKind::NotFound,
             },
         };
-        Err(PkiError::File {
-            operation: "read",
-            path,
-            source: kind.into(),
-        })
+        Err(files::failed("read", &path)(kind.into()))
     }
 
     /// Returns the generation of the newest CA, which each rotation raises by one.

@@ -15,7 +15,7 @@ use std::{path::Path, time::SystemTime};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use serde::{Deserialize, Serialize};
 
-use super::{CA_LIFETIME, PkiError, files, key_name, name, new_key_pem, validity};
+use super::{CA_LIFETIME, PkiError, Stage, files, key_name, name, new_key_pem, validity};
 use skiff_support::versioned::Format;
 
 pub(super) const CA_KEY: &str = "ca.key";
@@ -135,18 +135,14 @@ impl Keyring {
     pub fn key_ids(&self) -> impl Iterator<Item = &str> {
         self.trusted.iter().map(|ca| ca.key_id.as_str())
     }
-
-    /// Returns the rotation stage, which grows with each change: the signing CA's generation, and whether it
-    /// is the only CA.
-    pub fn stage(&self) -> (u64, bool) {
-        (self.trusted[0].generation, self.trusted.len() == 1)
-    }
 }
 
-/// The stage of a bundle whose first CA signs.
-pub(super) fn stage_of(bundle: &str) -> Result<(u64, bool), String> {
-    let trusted = parse(bundle)?;
-    Ok((trusted[0].generation, trusted.len() == 1))
+/// Returns the stage of a bundle whose first CA signs.
+pub(super) fn stage(trusted: &[Ca]) -> Stage {
+    Stage {
+        generation: trusted[0].generation,
+        is_settled: trusted.len() == 1,
+    }
 }
 
 pub(super) fn new_token() -> String {

@@ -44,8 +44,8 @@ pub struct Keys {
     former: Option<FormerCredentials>,
 }
 
-/// The rotation stage of the cluster's keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The rotation stage of the cluster's keys, which grows with each change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stage {
     /// How many times keys were generated, including the first.
     pub generation: u64,
@@ -78,19 +78,14 @@ impl Pki {
     pub fn keys(&self) -> Result<Keys, PkiError> {
         let read = |name| {
             let path = self.dir.join(name);
-            std::fs::read(&path).map_err(|source| (path, source))
-        };
-        let failed = |(path, source)| PkiError::File {
-            operation: "read",
-            path,
-            source,
+            std::fs::read(&path).map_err(files::failed("read", &path))
         };
         // Read the current key before the former ones, so that a key replaced between the two reads is in at
         // least one of them.
-        let secrets = read(SECRETS_KEY).map_err(failed)?;
+        let secrets = read(SECRETS_KEY)?;
         let former = match read(FORMER_SECRETS_KEYS) {
-            Err((_, error)) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            read => read.map_err(failed)?,
+            Err(PkiError::File { source, .. }) if source.kind() == ErrorKind::NotFound => Vec::new(),
+            read => read?,
         };
         Ok(Keys {
             secrets_key: BASE64_STANDARD.encode(secrets),
@@ -117,11 +112,7 @@ impl Pki {
 
     /// Returns the rotation stage, which grows with each step of a rotation.
     pub fn stage(&self) -> Stage {
-        let (generation, is_settled) = self.keyring().stage();
-        Stage {
-            generation,
-            is_settled,
-        }
+        keyring::stage(&self.keyring().trusted)
     }
 
     /// Returns the time since the unfinished rotation began; `None` if the previous keys are no longer valid.
@@ -139,12 +130,9 @@ impl Pki {
     /// `Certificate`.
     pub fn renewed(&self, now: SystemTime) -> Result<Keys, PkiError> {
         let keyring = self.keyring();
-        let (generation, _) = keyring.stage();
+        let generation = keyring.trusted[0].generation;
         let ca_key = new_key_pem("ca")?;
-        let key = rcgen::KeyPair::from_pem(&ca_key).map_err(|source| PkiError::Certificate {
-            subject: "ca".into(),
-            source,
-        })?;
+        let key = rcgen::KeyPair::from_pem(&ca_key).map_err(super::issuing("ca"))?;
         let certificate = keyring::make_ca(&key, generation + 1, None)?;
         Ok(Keys {
             ca_certificate: format!("{certificate}{}", keyring.trusted[0].pem),
@@ -183,7 +171,8 @@ impl Pki {
     pub fn adopt(&self, keys: &Keys) -> Result<bool, PkiError> {
         let mut keyring = self.keyring.write();
         let unusable = |reason| keyring::unusable(&self.dir.join(keyring::CA), reason);
-        if keyring::stage_of(&keys.ca_certificate).map_err(unusable)? <= keyring.stage() {
+        let offered = keyring::parse(&keys.ca_certificate).map_err(unusable)?;
+        if keyring::stage(&offered) <= keyring::stage(&keyring.trusted) {
             return Ok(false);
         }
         keys.install(&self.dir)?;

@@ -42,10 +42,7 @@ pub fn member_of(user: &User) -> Option<u64> {
 impl Pki {
     fn issue_member(&self, id: u64, now: SystemTime) -> Result<Identity, PkiError> {
         let subject = format!("{USER}{id}");
-        let failed = |source| PkiError::Certificate {
-            subject: subject.clone(),
-            source,
-        };
+        let failed = super::issuing(&subject);
         let key = KeyPair::from_pem(&self.member_key_pem).map_err(failed)?;
         let params = client_params(&subject, &[GROUP], SERVER_LIFETIME, now);
         let keyring = self.keyring();
@@ -89,7 +86,7 @@ impl Tls {
             first,
             SERVER_LIFETIME,
             now,
-            pki.keyring().stage(),
+            pki.stage(),
         )));
         Ok(Self {
             id,
@@ -113,7 +110,7 @@ impl Tls {
     /// # Errors
     /// `Certificate`; the old one stays.
     pub fn renew_if_due(&self, pki: &Pki, now: SystemTime) -> Result<Duration, PkiError> {
-        let stage = pki.keyring().stage();
+        let stage = pki.stage();
         self.holder.0.renew_if_due(now, stage, || {
             *self.client.write() = client(pki, self.holder.clone())?;
             certified(&pki.issue_member(self.id, now)?)

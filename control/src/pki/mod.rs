@@ -98,6 +98,14 @@ pub enum PkiError {
     Tls(#[source] rustls::Error),
 }
 
+/// Returns the conversion of a failure to issue a certificate for `subject`.
+fn issuing(subject: &str) -> impl Fn(rcgen::Error) -> PkiError + Copy {
+    move |source| PkiError::Certificate {
+        subject: subject.into(),
+        source,
+    }
+}
+
 /// A key and its certificate, both PEM.
 #[derive(Clone, Debug)]
 pub struct Identity {
@@ -228,10 +236,7 @@ impl Pki {
     /// # Errors
     /// `Certificate`.
     pub fn issue_client(&self, common_name: &str, organizations: &[&str]) -> Result<Identity, PkiError> {
-        let failed = |source| PkiError::Certificate {
-            subject: common_name.into(),
-            source,
-        };
+        let failed = issuing(common_name);
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
         let params = client_params(common_name, organizations, CLIENT_LIFETIME, SystemTime::now());
         let keyring = self.keyring();
@@ -269,20 +274,12 @@ impl Pki {
             subject.push(DnType::OrganizationalUnitName, unit);
         }
         let keyring = self.keyring();
-        let certificate = request
-            .signed_by(&keyring.issuer)
-            .map_err(|source| PkiError::Certificate {
-                subject: node.into(),
-                source,
-            })?;
+        let certificate = request.signed_by(&keyring.issuer).map_err(issuing(node))?;
         Ok(keyring.with_cross(&certificate.pem()))
     }
 
     fn issue_server(&self, names: &[String], now: SystemTime) -> Result<Identity, PkiError> {
-        let failed = |source| PkiError::Certificate {
-            subject: "kube-apiserver".into(),
-            source,
-        };
+        let failed = issuing("kube-apiserver");
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
         let mut params = CertificateParams::new(names).map_err(failed)?;
         params.distinguished_name = name("kube-apiserver", &[]);
@@ -411,11 +408,7 @@ pub fn server_names(addresses: &[IpAddr], extra: &[String], domain: &str) -> Vec
 }
 
 fn new_key_pem(subject: &str) -> Result<String, PkiError> {
-    let key =
-        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|source| PkiError::Certificate {
-            subject: subject.into(),
-            source,
-        })?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(issuing(subject))?;
     Ok(key.serialize_pem())
 }
 

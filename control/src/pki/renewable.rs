@@ -12,7 +12,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use super::{BACKDATE, Identity, PkiError};
+use super::{BACKDATE, Identity, PkiError, Stage};
 
 /// The longest time between expiry checks. Clocks jump and machines sleep for weeks, and every peer refuses
 /// an expired certificate until the next check, so checks are frequent; they cost nothing.
@@ -30,11 +30,9 @@ pub(super) struct RenewableCertificate {
 struct CurrentCertificate {
     key: Arc<CertifiedKey>,
     ends: SystemTime,
+    /// The rotation stage of the keys when the certificate was issued.
     stage: Stage,
 }
-
-/// The rotation stage of the keys when the certificate was issued.
-pub(super) type Stage = (u64, bool);
 
 impl RenewableCertificate {
     pub(super) fn new(key: CertifiedKey, lifetime: Duration, now: SystemTime, stage: Stage) -> Self {
@@ -74,12 +72,12 @@ impl RenewableCertificate {
         stage: Stage,
         issue: impl FnOnce() -> Result<CertifiedKey, PkiError>,
     ) -> Result<Duration, PkiError> {
-        let (ends, of) = {
+        let (ends, issued_at) = {
             let current = self.current.read();
             (current.ends, current.stage)
         };
         let left = ends.duration_since(now).unwrap_or_default();
-        if left < self.lifetime / 3 || left > self.lifetime + BACKDATE / 2 || of != stage {
+        if left < self.lifetime / 3 || left > self.lifetime + BACKDATE / 2 || issued_at != stage {
             *self.current.write() = CurrentCertificate {
                 key: Arc::new(issue()?),
                 ends: now + self.lifetime,

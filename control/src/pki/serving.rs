@@ -70,7 +70,7 @@ impl ServingCertificate {
         let clients = Arc::new(ClientVerifier::new(pki)?);
         let first = certified(&pki.issue_server(&names, now)?)?;
         let serving = Arc::new(Self {
-            current: RenewableCertificate::new(first, SERVER_LIFETIME, now, pki.keyring().stage()),
+            current: RenewableCertificate::new(first, SERVER_LIFETIME, now, pki.stage()),
             names: RwLock::new(names),
             clients: clients.clone(),
         });
@@ -103,7 +103,7 @@ impl ServingCertificate {
     /// # Errors
     /// `Certificate`; the old one stays.
     pub fn renew_if_due(&self, pki: &Pki, now: SystemTime) -> Result<Duration, PkiError> {
-        self.current.renew_if_due(now, pki.keyring().stage(), || {
+        self.current.renew_if_due(now, pki.stage(), || {
             self.clients.renew(pki)?;
             certified(&pki.issue_server(&self.names.read(), now)?)
         })

@@ -5,10 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use serde_json::json;
-use skiff_api::{
-    Registry, RequestContext, Target,
-    registry::{Patch, PatchFormat},
-};
+use skiff_api::{Registry, RequestContext, Target, registry::Patch};
 use skiff_auth::User;
 use skiff_health::{Health, Reason, Subject};
 use skiff_protocol::events::{Destination, EventQueue, Occurrence, Severity, Write, WriteError};
@@ -139,8 +136,9 @@ struct QueuedEvent {
 
 impl QueuedEvent {
     fn resource(&self) -> Result<&Resource, WriteError> {
-        let found = self.registry.resource("", "v1", "events");
-        found.ok_or(WriteError::NoAnswer)
+        self.registry
+            .built_in("", "events")
+            .map_err(|_| WriteError::NoAnswer)
     }
 }
 
@@ -167,18 +165,10 @@ impl Destination for QueuedEvent {
     }
 
     async fn update(&self, write: &Write) -> Result<(), WriteError> {
-        let target = Target {
-            resource: self.resource()?,
-            namespace: NAMESPACE,
-            name: &write.name,
-        };
+        let target = Target::new(self.resource()?, NAMESPACE, &write.name);
         let last = format!("{:.0}", write.last);
         let body = json!({"count": write.count, "message": write.message, "lastTimestamp": last});
-        let patch = Patch {
-            format: PatchFormat::Merge,
-            body: body.to_string().into(),
-            force: false,
-        };
+        let patch = Patch::merge(&body);
         let context = context();
         let patched = self.registry.patch(&context, &target, Part::Main, &patch);
         patched

@@ -5,8 +5,8 @@
 //! each member ── report ──┼─► judge ─► the answer at skiff_health::PATH, metrics.rs, events.rs
 //! the store ─ objects.rs ─┘
 //! ```
-//! Every member judges for itself, so it needs nothing new from a leader of an earlier release, and has a
-//! result without any leader. A request gets a new result, whereas a scrape only reads the latest.
+//! Every member judges for itself, so it has a result without a leader. A request gets a new result, whereas
+//! a scrape only reads the latest.
 
 mod events;
 mod metrics;
@@ -30,7 +30,7 @@ use tokio::{sync::Notify, time::Instant};
 pub use self::report::BackupState;
 pub(crate) use self::report::Sources;
 use super::{Membership, tasks::POLL_INTERVAL};
-use crate::peers::DialError;
+use crate::earlier_releases;
 
 /// The path at which a member answers the others with its [`ServerReport`].
 pub(super) const REPORT_PATH: &str = "/skiff/v1/members/report";
@@ -159,7 +159,7 @@ impl Membership {
     /// Returns the leader's description of the group, or else this member's.
     async fn group(&self) -> Result<Group, Status> {
         let parse = |list| serde_json::from_value::<Group>(list).map_err(Status::internal);
-        let of_leader = async {
+        let from_leader = async {
             loop {
                 let group = parse(self.list().await?)?;
                 if group.has_quorum() {
@@ -168,7 +168,7 @@ impl Membership {
                 tokio::time::sleep(POLL_INTERVAL * 4).await;
             }
         };
-        match tokio::time::timeout(LEADER_TIMEOUT, of_leader).await {
+        match tokio::time::timeout(LEADER_TIMEOUT, from_leader).await {
             Ok(group) => group,
             Err(_) => {
                 let own = parse(self.own_list())?;
@@ -209,14 +209,14 @@ impl Membership {
         (reports, unanswered)
     }
 
-    /// Returns `None` for a server of release 0.5.0 or earlier.
+    /// Returns `None` for a server that publishes no report.
     async fn report_of(&self, id: u64) -> Result<Option<ServerReport>, Status> {
         if id == self.me() {
             return self.own_report().await.map(Some);
         }
         match self.peers.ask(id, Method::GET, REPORT_PATH, Bytes::new()).await {
             Ok(answer) => serde_json::from_value(answer).map(Some).map_err(Status::internal),
-            Err(DialError::Refused { code: 404, .. }) => Ok(None),
+            Err(error) if earlier_releases::lacks_health_report(&error) => Ok(None),
             Err(error) => Err(Status::unavailable(skiff_support::chain(&error))),
         }
     }

@@ -6,10 +6,11 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use serde_json::Value;
 use skiff_acme::renewals;
-use skiff_api::{Registry, Status, Target};
+use skiff_api::{Registry, Status, Target, keyspace};
 use skiff_formats::json::text;
 use skiff_health::{Claim, Node, Renewal};
-use skiff_store::{Entry, Error, Range, Revision, Store, key};
+use skiff_objects::Conditions as _;
+use skiff_store::{Entry, Error, Revision, Store, key};
 use skiff_volume_plan::summary::claim_status;
 use tokio::{
     runtime::Handle,
@@ -41,19 +42,13 @@ impl Cache {
     /// Returns the certificate of each namespace that is due first. It reads only the ACME controller's own
     /// Secrets, of which a namespace has one, and no tenant's. Call it on a thread that may block.
     pub fn renewals(&mut self, store: &Store, registry: &Registry) -> Result<Vec<Arc<Renewal>>, Status> {
-        let resource = registry
-            .resource("", "v1", "secrets")
-            .ok_or_else(Status::no_such_path)?;
+        let resource = registry.built_in("", "secrets")?;
         let folder = key::prefix("", "secrets", Some(renewals::NAMESPACE));
         let prefix = key::object("", "secrets", renewals::NAMESPACE, renewals::HISTORY_PREFIX);
         let deadline = Instant::now() + SECRETS_TIMEOUT;
         refresh(&mut self.renewals, store, prefix, |entry| {
             let name = String::from_utf8_lossy(&entry.key[folder.len()..]);
-            let target = Target {
-                resource,
-                namespace: renewals::NAMESPACE,
-                name: &name,
-            };
+            let target = Target::new(resource, renewals::NAMESPACE, &name);
             // The stored value is encrypted.
             let answer = Handle::current().block_on(timeout_at(deadline, registry.get_value(&target)));
             let secret = match answer.map_err(|_| Status::unavailable("reading their records timed out"))? {
@@ -91,13 +86,10 @@ fn refresh<T, E: From<Error>>(
     prefix: Bytes,
     read: impl Fn(&Entry) -> Result<Option<T>, E>,
 ) -> Result<Vec<Arc<T>>, E> {
-    let page = store.range(&Range {
-        prefix,
-        ..Range::default()
-    })?;
-    let mut current = Parsed::with_capacity(page.entries.len());
+    let entries = keyspace::entries(store, prefix)?;
+    let mut current = Parsed::with_capacity(entries.len());
     let mut all = Vec::new();
-    for entry in page.entries {
+    for entry in entries {
         let facts = match parsed.get(&entry.key) {
             Some((revision, facts)) if *revision == entry.mod_revision => facts.clone(),
             _ => match read(&entry) {
@@ -118,11 +110,10 @@ fn refresh<T, E: From<Error>>(
 
 fn node(object: &Value) -> Node {
     let runtime = text(object, "status.nodeInfo.containerRuntimeVersion");
-    let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
     Node {
         name: text(object, "metadata.name").to_owned(),
         version: runtime.strip_prefix("skiff://").map(str::to_owned),
-        has_disk_pressure: conditions.any(|it| it["type"] == "DiskPressure" && it["status"] == "True"),
+        has_disk_pressure: object.has_condition("DiskPressure", "True"),
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! join ──────────────────────────────────────► registration ──► every server closes the connections of other keys
-//! first request of a connection ─► plan::judge ──┘          └─► 401 NodeDisplaced ─► that machine stops its pods
+//! first request of a connection ─► plan::decide ─┘          └─► 401 NodeDisplaced ─► that machine stops its pods
 //! ```
 //! A server refuses or displaces a key only after a read barrier, so a stale follower never does.
 
@@ -21,11 +21,11 @@ use skiff_auth::authn::{NodeCertificate, Origin};
 use skiff_store::{Error, Store};
 
 use self::{
-    plan::{Claimant, Verdict},
+    plan::{Claimant, NameDecision},
     record::NodeEntries,
 };
 use super::{
-    Membership, conflict,
+    Membership,
     record::{is_removed, refuse},
 };
 
@@ -57,11 +57,11 @@ pub(super) async fn admit(
         // In the usual case the key holds the name, and the Node need not be parsed.
         let is_holder = known.as_ref().is_some_and(|known| known.key == key);
         let facts = if is_holder { None } else { name.node() };
-        let verdict = plan::judge(claimant, known.as_ref(), facts.as_ref());
+        let decision = plan::decide(claimant, known.as_ref(), facts.as_ref());
         let mut registration = known.unwrap_or_default();
-        let written = match verdict {
-            Verdict::Accept => return Ok(()),
-            Verdict::Bind => {
+        let written = match decision {
+            NameDecision::Accept => return Ok(()),
+            NameDecision::Bind => {
                 registration.give_to(key, certificate.issued);
                 match tokio::time::timeout(BIND_TIMEOUT, name.put(&registration)).await {
                     Ok(Err(error @ Error::Conflict { .. })) => Err(error),
@@ -70,11 +70,11 @@ pub(super) async fn admit(
                 }
             }
             _ if !is_current => Ok(()),
-            Verdict::Displaced => return Err(displaced(node)),
-            Verdict::Undecided => return Err(undecided(node)),
-            Verdict::Replace | Verdict::ReplaceUnlessConnected | Verdict::Lose => {
-                let loses = verdict == Verdict::Lose
-                    || (verdict == Verdict::ReplaceUnlessConnected && is_connected.clone().await);
+            NameDecision::Displaced => return Err(displaced(node)),
+            NameDecision::Undecided => return Err(undecided(node)),
+            NameDecision::Replace | NameDecision::ReplaceUnlessConnected | NameDecision::Lose => {
+                let loses = decision == NameDecision::Lose
+                    || (decision == NameDecision::ReplaceUnlessConnected && is_connected.clone().await);
                 if loses {
                     registration.displace(key);
                     name.put(&registration).await
@@ -103,7 +103,7 @@ pub(super) async fn may_renew(store: &Store, key: &str, certificate: &NodeCertif
     if known.has_displaced(key) {
         return Err(displaced(&certificate.name));
     }
-    // A successor that joined through an older server shows only in the Node.
+    // A successor that joined under an earlier release shows only in the Node.
     let on_node = name.node().and_then(|node| node.key);
     let is_holder = known.key == key && on_node.is_none_or(|on_node| on_node == key);
     let why = if is_removed(store, key) {
@@ -164,14 +164,14 @@ pub(super) async fn revoke(store: &Store, node: &str) -> Result<(), Status> {
     store.read_barrier().await?;
     let name = NodeEntries::read(store, node);
     let facts = name.node();
-    // The registration's key and the Node's differ after a join through an older server.
+    // The registration's key and the Node's differ after a join under an earlier release.
     let mut keys: Vec<String> = name.stored().map(|stored| stored.key).into_iter().collect();
     keys.extend(facts.as_ref().and_then(|facts| facts.key.clone()));
     keys.dedup();
     if keys.is_empty() {
         return Err(match facts {
             None => Status::new(404, "NotFound", format!("nodes \"{node}\" not found")),
-            Some(_) => conflict(format!(
+            Some(_) => Status::conflicting(format!(
                 "node {node} has not reported its key; delete it with `kubectl delete node` instead"
             )),
         });
@@ -181,7 +181,7 @@ pub(super) async fn revoke(store: &Store, node: &str) -> Result<(), Status> {
         && let Some(other) = record::node_with_key(store, &keys[0])?
     {
         let message = format!("the machine of node {node} is now node {other}; to refuse it, revoke {other}");
-        return Err(conflict(message));
+        return Err(Status::conflicting(message));
     }
     for key in keys {
         refuse(store, &key, &serde_json::json!({ "node": node })).await?;
@@ -208,6 +208,7 @@ fn undecided(node: &str) -> Status {
 
 impl Membership {
     /// Sweeps the registrations at once and then every hour, until the store closes.
+    #[tracing::instrument(skip_all)]
     pub async fn sweep_nodes(self: Arc<Self>) {
         loop {
             let pause = match record::sweep(&self.store, Timestamp::now().as_second()).await {
@@ -303,9 +304,9 @@ mod tests {
         let store = open(&dir).await;
         let local = certificate(Origin::Local, 1);
         register(&store, "n", "holder").await.unwrap();
-        assert_eq!(refusal(&store, "rival", &local, true).await, Some(NODE_DISPLACED));
+        assert_eq!(refusal(&store, "other", &local, true).await, Some(NODE_DISPLACED));
         assert_eq!(
-            refusal(&store, "rival", &local, false).await,
+            refusal(&store, "other", &local, false).await,
             Some(NODE_DISPLACED)
         );
         assert_eq!(refusal(&store, "restored", &local, false).await, None);

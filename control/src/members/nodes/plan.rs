@@ -1,7 +1,7 @@
 //! Decides which key holds a node's name. No clock, no I/O.
 //!
 //! A join through this release writes the registration itself. Other keys are first seen in a request: the
-//! key of a node beside a server, of a join through an older server, or of a join that a restored backup
+//! key of a node beside a server, of a join under an earlier release, or of a join that a restored backup
 //! predates.
 
 use serde::{Deserialize, Serialize};
@@ -50,7 +50,7 @@ pub(super) struct Claimant<'a> {
 
 /// The decision about a [`Claimant`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum NameDecision {
     /// The claimant is accepted, and nothing needs to be written.
     Accept,
     /// The claimant gets the name, which no other key holds.
@@ -109,46 +109,50 @@ impl Registration {
 }
 
 /// Judges a request by the registration of its name, stored or presumed, and by the Node.
-pub(super) fn judge(
+pub(super) fn decide(
     claimant: Claimant<'_>,
     known: Option<&Registration>,
     node: Option<&NodeFacts>,
-) -> Verdict {
+) -> NameDecision {
     let Claimant { key, certificate, .. } = claimant;
     let may_bind = certificate.origin != Origin::External && !claimant.is_revoked;
     let Some(known) = known else {
-        return if may_bind { Verdict::Bind } else { Verdict::Accept };
+        return if may_bind {
+            NameDecision::Bind
+        } else {
+            NameDecision::Accept
+        };
     };
     if known.admits(key, certificate.origin) {
         return if may_bind && known.is_presumed {
-            Verdict::Bind
+            NameDecision::Bind
         } else {
-            Verdict::Accept
+            NameDecision::Accept
         };
     }
     if known.has_displaced(key) || claimant.is_revoked {
-        return Verdict::Displaced;
+        return NameDecision::Displaced;
     }
-    // Only an older server lets a key that does not hold the name write the Node.
+    // Only an earlier release has let a key that does not hold the name write the Node.
     let has_written_node = node.is_some_and(|node| node.key.as_deref() == Some(key));
     match certificate.origin {
-        Origin::External => Verdict::Undecided,
-        Origin::Local if has_written_node => Verdict::Replace,
+        Origin::External => NameDecision::Undecided,
+        Origin::Local if has_written_node => NameDecision::Replace,
         // As in a join, a machine that is off or cut off keeps its name until its Node is deleted.
         Origin::Local if node.is_some_and(|node| node.key.is_some() && !node.is_abandoned) => {
-            Verdict::Undecided
+            NameDecision::Undecided
         }
-        Origin::Local => Verdict::ReplaceUnlessConnected,
-        Origin::Joined if certificate.issued >= known.since => Verdict::Replace,
+        Origin::Local => NameDecision::ReplaceUnlessConnected,
+        Origin::Joined if certificate.issued >= known.since => NameDecision::Replace,
         // A machine joins before it creates its Node, and clocks differ.
-        Origin::Joined if known.is_presumed || has_written_node => Verdict::Undecided,
-        Origin::Joined => Verdict::Lose,
+        Origin::Joined if known.is_presumed || has_written_node => NameDecision::Undecided,
+        Origin::Joined => NameDecision::Lose,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Origin::*, Verdict::*, *};
+    use super::{NameDecision::*, Origin::*, *};
 
     fn held_by(key: &str) -> Registration {
         let mut registration = Registration::default();
@@ -164,13 +168,13 @@ mod tests {
         }
     }
 
-    fn verdict(
+    fn decision(
         key: &str,
         origin: Origin,
         issued: i64,
         known: Option<&Registration>,
         node: Option<&NodeFacts>,
-    ) -> Verdict {
+    ) -> NameDecision {
         let certificate = NodeCertificate {
             name: "n".into(),
             origin,
@@ -181,7 +185,7 @@ mod tests {
             certificate: &certificate,
             is_revoked: key == "revoked",
         };
-        judge(claimant, known, node)
+        decide(claimant, known, node)
     }
 
     #[test]
@@ -191,43 +195,43 @@ mod tests {
         for origin in [Joined, Local, External] {
             for node in [None, Some(node("old", false)), Some(node("new", true))] {
                 assert_eq!(
-                    verdict("old", origin, 999, Some(&known), node.as_ref()),
+                    decision("old", origin, 999, Some(&known), node.as_ref()),
                     Displaced
                 );
-                assert_eq!(verdict("new", origin, 0, Some(&known), node.as_ref()), Accept);
+                assert_eq!(decision("new", origin, 0, Some(&known), node.as_ref()), Accept);
             }
         }
     }
 
     #[test]
     fn a_name_is_bound_by_the_first_request_of_its_node() {
-        assert_eq!(verdict("a", Joined, 1, None, None), Bind);
-        assert_eq!(verdict("a", Local, 1, None, None), Bind);
+        assert_eq!(decision("a", Joined, 1, None, None), Bind);
+        assert_eq!(decision("a", Local, 1, None, None), Bind);
         let presumed = Registration::presumed(&node("a", true));
-        assert_eq!(verdict("a", Joined, 1, presumed.as_ref(), None), Bind);
+        assert_eq!(decision("a", Joined, 1, presumed.as_ref(), None), Bind);
     }
 
     #[test]
-    fn of_two_joins_that_were_not_both_recorded_the_later_one_wins() {
+    fn the_later_of_two_joins_that_were_not_both_recorded_wins() {
         let known = held_by("a");
         assert_eq!(
-            verdict("b", Joined, 150, Some(&known), Some(&node("a", true))),
+            decision("b", Joined, 150, Some(&known), Some(&node("a", true))),
             Replace
         );
         assert_eq!(
-            verdict("b", Joined, 50, Some(&known), Some(&node("a", true))),
+            decision("b", Joined, 50, Some(&known), Some(&node("a", true))),
             Lose
         );
-        assert_eq!(verdict("b", Joined, 50, Some(&known), None), Lose);
+        assert_eq!(decision("b", Joined, 50, Some(&known), None), Lose);
     }
 
     #[test]
     fn a_key_is_not_displaced_on_doubtful_evidence() {
         let presumed = Registration::presumed(&node("a", true));
-        assert_eq!(verdict("b", Joined, 100, presumed.as_ref(), None), Undecided);
+        assert_eq!(decision("b", Joined, 100, presumed.as_ref(), None), Undecided);
         let known = held_by("a");
         assert_eq!(
-            verdict("b", Joined, 50, Some(&known), Some(&node("b", true))),
+            decision("b", Joined, 50, Some(&known), Some(&node("b", true))),
             Undecided
         );
     }
@@ -235,28 +239,28 @@ mod tests {
     #[test]
     fn a_node_beside_a_server_takes_over_only_an_abandoned_node() {
         let known = held_by("a");
-        let of = |node: NodeFacts| verdict("b", Local, 150, Some(&known), Some(&node));
-        assert_eq!(of(node("a", false)), Undecided);
-        assert_eq!(of(node("a", true)), ReplaceUnlessConnected);
+        let given = |node: NodeFacts| decision("b", Local, 150, Some(&known), Some(&node));
+        assert_eq!(given(node("a", false)), Undecided);
+        assert_eq!(given(node("a", true)), ReplaceUnlessConnected);
     }
 
     #[test]
     fn an_external_certificate_neither_binds_a_name_nor_takes_one() {
-        assert_eq!(verdict("a", External, 1, None, None), Accept);
+        assert_eq!(decision("a", External, 1, None, None), Accept);
         let presumed = Registration::presumed(&node("a", true));
-        assert_eq!(verdict("b", External, 999, presumed.as_ref(), None), Accept);
-        assert_eq!(verdict("b", External, 999, Some(&held_by("a")), None), Undecided);
+        assert_eq!(decision("b", External, 999, presumed.as_ref(), None), Accept);
+        assert_eq!(decision("b", External, 999, Some(&held_by("a")), None), Undecided);
     }
 
     #[test]
     fn a_revoked_key_changes_nothing_and_is_displaced_only_by_a_successor() {
-        assert_eq!(verdict("revoked", Joined, 999, None, None), Accept);
+        assert_eq!(decision("revoked", Joined, 999, None, None), Accept);
         assert_eq!(
-            verdict("revoked", Joined, 999, Some(&held_by("revoked")), None),
+            decision("revoked", Joined, 999, Some(&held_by("revoked")), None),
             Accept
         );
         assert_eq!(
-            verdict("revoked", Joined, 999, Some(&held_by("a")), None),
+            decision("revoked", Joined, 999, Some(&held_by("a")), None),
             Displaced
         );
     }
@@ -269,7 +273,7 @@ mod tests {
         }
         assert_eq!(known.displaced.len(), MAX_DISPLACED);
         assert!(known.has_displaced("98") && !known.has_displaced("99"));
-        assert_eq!(verdict("first", Joined, 100, Some(&known), None), Lose);
+        assert_eq!(decision("first", Joined, 100, Some(&known), None), Lose);
     }
 
     #[test]

@@ -1,5 +1,4 @@
-//! Registrations in the store: `/skiff-nodes/<name>`. Earlier releases replicate and keep them without
-//! reading them.
+//! Registrations in the store: `/skiff-nodes/<name>`.
 //!
 //! Registrations are not below [`record::PREFIX`], where each change makes every server check all of its
 //! connections again. A write that needs this check also writes [`RECHECK`].
@@ -7,8 +6,8 @@
 use bytes::Bytes;
 use jiff::Timestamp;
 use serde_json::Value;
-use skiff_api::NODE_KEY;
-use skiff_store::{Compare, Entry, Error, Op, Range, Store, Txn, key};
+use skiff_api::{NODE_KEY, keyspace};
+use skiff_store::{Compare, Entry, Error, Op, Store, Txn, key};
 
 use super::plan::{NodeFacts, Registration};
 use crate::{members::record, role};
@@ -28,10 +27,6 @@ fn key_of(name: &str) -> Bytes {
 
 fn node_key(name: &str) -> Bytes {
     key::object("", "nodes", "", name)
-}
-
-fn unchanged(key: Bytes, entry: Option<&Entry>) -> Compare {
-    record::unchanged_since(key, entry.map(|entry| entry.mod_revision))
 }
 
 /// The registration and the Node of one name, as applied on this member at one moment.
@@ -104,8 +99,10 @@ impl<'a> NodeEntries<'a> {
     /// the connections of other keys.
     pub async fn transfer(&self, registration: &Registration) -> Result<(), Error> {
         let mut txn = self.txn(registration);
-        txn.compare
-            .push(unchanged(node_key(self.name), self.node.as_ref()));
+        txn.compare.push(keyspace::unchanged_or_absent(
+            node_key(self.name),
+            self.node.as_ref(),
+        ));
         txn.ops.push(Op::Put(RECHECK, record::value(&self.name)));
         self.commit(txn).await
     }
@@ -113,7 +110,7 @@ impl<'a> NodeEntries<'a> {
     async fn delete(&self) -> Result<(), Error> {
         self.commit(Txn {
             compare: vec![
-                unchanged(key_of(self.name), self.entry.as_ref()),
+                keyspace::unchanged_or_absent(key_of(self.name), self.entry.as_ref()),
                 Compare::Absent(node_key(self.name)),
             ],
             ops: vec![Op::Delete(key_of(self.name), None)],
@@ -123,7 +120,10 @@ impl<'a> NodeEntries<'a> {
 
     fn txn(&self, registration: &Registration) -> Txn {
         Txn {
-            compare: vec![unchanged(key_of(self.name), self.entry.as_ref())],
+            compare: vec![keyspace::unchanged_or_absent(
+                key_of(self.name),
+                self.entry.as_ref(),
+            )],
             ops: vec![Op::Put(key_of(self.name), record::value(registration))],
         }
     }
@@ -133,16 +133,6 @@ impl<'a> NodeEntries<'a> {
     }
 }
 
-fn names(store: &Store, prefix: Bytes) -> Result<Vec<String>, Error> {
-    let length = prefix.len();
-    let page = store.range(&Range {
-        prefix,
-        ..Range::default()
-    })?;
-    let name = |entry: &Entry| String::from_utf8_lossy(&entry.key[length..]).into_owned();
-    Ok(page.entries.iter().map(name).collect())
-}
-
 /// Returns the name of a Node that has this key.
 pub(super) fn node_with_key(store: &Store, key: &str) -> Result<Option<String>, Error> {
     let has_key = |name: &String| {
@@ -150,15 +140,7 @@ pub(super) fn node_with_key(store: &Store, key: &str) -> Result<Option<String>, 
             .node()
             .is_some_and(|node| node.key.as_deref() == Some(key))
     };
-    Ok(names(store, node_key(""))?.into_iter().find(has_key))
-}
-
-/// Treats a conflict as success, because the other writer has newer facts.
-fn ignore_conflict(written: Result<(), Error>) -> Result<(), Error> {
-    match written {
-        Err(Error::Conflict { .. }) => Ok(()),
-        other => other,
-    }
+    Ok(keyspace::names(store, node_key(""))?.into_iter().find(has_key))
 }
 
 /// Deletes the registrations whose Nodes are long gone, and records the Nodes of earlier releases, whose
@@ -166,7 +148,7 @@ fn ignore_conflict(written: Result<(), Error>) -> Result<(), Error> {
 pub(super) async fn sweep(store: &Store, now: i64) -> Result<(), Error> {
     store.read_barrier().await?;
     let mut missing = Vec::new();
-    let registered = names(store, Bytes::from_static(PREFIX.as_bytes()))?;
+    let registered = keyspace::names(store, Bytes::from_static(PREFIX.as_bytes()))?;
     for name in &registered {
         let name = NodeEntries::read(store, name);
         let Some(mut registration) = name.stored() else {
@@ -180,21 +162,21 @@ pub(super) async fn sweep(store: &Store, now: i64) -> Result<(), Error> {
             missing.extend(missing_since.map(|since| (since, name)));
         } else {
             registration.missing_since = missing_since;
-            ignore_conflict(name.put(&registration).await)?;
+            record::ignore_conflict(name.put(&registration).await)?;
         }
     }
     missing.sort_by_key(|(since, _)| std::cmp::Reverse(*since));
     for (newer, (since, name)) in missing.iter().enumerate() {
         if newer >= MAX_WITHOUT_NODE || now - since > RETENTION {
-            ignore_conflict(name.delete().await)?;
+            record::ignore_conflict(name.delete().await)?;
         }
     }
-    for name in names(store, node_key(""))? {
+    for name in keyspace::names(store, node_key(""))? {
         let name = NodeEntries::read(store, &name);
         if name.entry.is_none()
             && let Some(presumed) = name.known()
         {
-            ignore_conflict(name.put(&presumed).await)?;
+            record::ignore_conflict(name.put(&presumed).await)?;
         }
     }
     Ok(())
