@@ -157,7 +157,7 @@ pub trait Dialer: Send + Sync + 'static {
 
     /// Returns the [`udp::relay`] through which the datagrams of `client` reach a backend on another node;
     /// `None` to send them directly.
-    async fn datagram_relay(&self, _client: IpAddr, _backend: IpAddr) -> Option<SocketAddr> {
+    fn datagram_relay(&self, _client: IpAddr, _backend: IpAddr) -> Option<SocketAddr> {
         None
     }
 

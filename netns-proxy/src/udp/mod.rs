@@ -436,7 +436,7 @@ async fn begin(
         return;
     }
     let client = known_as.ip();
-    let relay = port.dialer.datagram_relay(client, backend.ip()).await;
+    let relay = port.dialer.datagram_relay(client, backend.ip());
     let to_backend = match connect(port, client, backend, relay).await {
         Ok(socket) => Arc::new(socket),
         Err(error) => {

@@ -48,7 +48,7 @@ pub const PORT: u16 = 790;
 pub(super) const TTL: u8 = 255;
 
 /// The first byte of a datagram from the backend's node: the backend's reply follows, the backend's port is
-/// closed, or the flow is not admitted. Releases up to 0.4.0 take the last for a closed port.
+/// closed, or the flow is not admitted.
 const REPLY: u8 = 0;
 const REFUSED: u8 = 1;
 const DENIED: u8 = 2;

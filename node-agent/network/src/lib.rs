@@ -16,7 +16,6 @@ mod address;
 mod address_changes;
 pub mod aliases;
 mod announce;
-mod earlier_releases;
 mod egress;
 mod features;
 mod hold;

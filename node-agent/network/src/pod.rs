@@ -15,7 +15,7 @@ use netlink_packet_route::address::AddressScope;
 use skiff_netns_proxy::netns::Namespace;
 
 use crate::{
-    GATEWAY, GATEWAY_V6, PodAddress, aliases, earlier_releases,
+    GATEWAY, GATEWAY_V6, PodAddress, aliases,
     link::{self, Interface, LOOPBACK, Route, Segments},
     netlink::{Refused, Request},
     nftables::Family,
@@ -73,14 +73,8 @@ pub(crate) async fn connect(
     let run = Refused::of("enter a namespace");
     let id = pod.id().map_err(Refused::of("identify the pod's namespace"))?;
     let connected = format!("connected to {id}");
-    let mut is_connected = false;
-    if let Some(outside) = find_node_end(node, address.v4).await? {
-        is_connected = match &outside.alias {
-            Some(alias) => *alias == connected,
-            None => earlier_releases::is_connected(pod, outside).await?,
-        };
-    }
-    if is_connected {
+    let outside = find_node_end(node, address.v4).await?;
+    if outside.is_some_and(|outside| outside.alias.as_ref() == Some(&connected)) {
         set_wire(node, pod, address.v4, wire).await?;
     } else {
         pod.run(move || prepare(address, &own_sysctls.already_set))
@@ -111,7 +105,7 @@ async fn find_node_end(node: &Namespace, address: Ipv4Addr) -> Result<Option<Int
 }
 
 /// Returns the other end of a veth pair if it is in the calling thread's namespace, whatever its name.
-pub(crate) fn find_peer(outside: &Interface) -> Result<Option<Interface>, Refused> {
+fn find_peer(outside: &Interface) -> Result<Option<Interface>, Refused> {
     let all = link::list().map_err(Refused::of("inspect the pod's namespace"))?;
     let is_peer =
         |inside: &Interface| inside.peer == Some(outside.index) && outside.peer == Some(inside.index);
@@ -280,9 +274,6 @@ fn prepare(address: PodAddress, own_sysctls: &[String]) -> Result<(), Refused> {
             .all(|range| link::sysctl(PING_GROUPS, range).is_err())
     {
         link::optional_sysctl(PING_GROUPS, "0 0");
-    }
-    for name in earlier_releases::POD_SYSCTLS {
-        default(name, "1");
     }
     default("ipv4/conf/all/route_localnet", "0");
     default("ipv4/conf/default/route_localnet", "0");

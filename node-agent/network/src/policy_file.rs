@@ -1,7 +1,7 @@
 //! `rules.json`: the network policy rules in force, kept for the next agent.
 //!
-//! Version 1 is an object whose keys are pod addresses. It has no `version` key, because 0.1.0 would fail to
-//! read that and allow everything; later versions must have one.
+//! Version 1 is an object whose keys are pod addresses. It has no `version` key, which later versions must
+//! have.
 
 use std::{
     fs,

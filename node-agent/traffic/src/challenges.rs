@@ -34,10 +34,14 @@ pub(crate) fn start(context: &Context, proxy: &Proxy) {
 
 /// Returns the lines of all namespaces, or `None` if the server did not answer.
 async fn read(api: Api<ConfigMap>) -> Option<String> {
-    match timeout(READ_TIMEOUT, api.get(CONFIG_MAP)).await.ok()? {
-        Ok(map) => Some(map.data.unwrap_or_default().into_values().collect()),
-        // Servers up to 0.2.0 answer 403 to nodes that read this ConfigMap.
-        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Some(String::new()),
+    match timeout(READ_TIMEOUT, api.get_opt(CONFIG_MAP)).await.ok()? {
+        Ok(map) => Some(
+            map.unwrap_or_default()
+                .data
+                .unwrap_or_default()
+                .into_values()
+                .collect(),
+        ),
         Err(error) => {
             tracing::debug!(%error, "cannot read the ACME challenges");
             None

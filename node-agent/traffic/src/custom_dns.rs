@@ -29,7 +29,6 @@ use tracing::{info, warn};
 
 use crate::{
     context::Context,
-    earlier_releases,
     events::{Finder, Problem},
 };
 
@@ -112,8 +111,7 @@ fn apply(loaders: &[Loader], dns: &Dns) {
 }
 
 /// Passes on each version of a ConfigMap, and an empty one if there is none.
-pub(crate) async fn follow(api: Api<ConfigMap>, name: &'static str, apply: impl Fn(ConfigMap)) {
-    earlier_releases::wait_for_custom_dns(&api, name).await;
+async fn follow(api: Api<ConfigMap>, name: &'static str, apply: impl Fn(ConfigMap)) {
     let selector = format!("metadata.name={name}");
     let mut changes = retry::watch(api, watcher::Config::default().fields(&selector));
     let mut listed: Option<ConfigMap> = None;

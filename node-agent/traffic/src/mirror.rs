@@ -9,8 +9,6 @@ use kube::{
 };
 use serde::de::DeserializeOwned;
 
-use crate::earlier_releases::waiting_client;
-
 /// Holds a summary `V` of each object, by `namespace/name` or by name. The watch starts at the first call of
 /// [`Self::changed`].
 pub(crate) struct Mirror<K, V> {
@@ -27,10 +25,7 @@ where
 {
     pub fn new(client: Client, summarize: fn(K) -> V) -> Self {
         Self {
-            events: skiff_node_client::retry::watch(
-                Api::all(waiting_client(client)),
-                watcher::Config::default(),
-            ),
+            events: skiff_node_client::retry::watch(Api::all(client), watcher::Config::default()),
             summarize,
             listing: BTreeMap::new(),
             objects: None,

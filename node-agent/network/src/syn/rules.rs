@@ -56,8 +56,7 @@ impl Groups {
     }
 
     /// The chains that hold SYNs for the node namespace's own listeners. They belong in the egress table,
-    /// which every agent replaces when it starts: so they keep holding while the agent restarts, and do not
-    /// survive a downgrade to a version that would never release a SYN.
+    /// which every agent replaces when it starts: so they keep holding while the agent restarts.
     pub fn input_chains(self, family: Family) -> [Chain; 2] {
         let mut input = Vec::new();
         if family == Family::V6 {

@@ -138,46 +138,25 @@ pub async fn a_pods_own_changes_outlast_a_restart_and_a_new_mtu() -> Result<()> 
         "ip -4 route; ip -4 rule; ip -4 -oneline address; ip -oneline link | cut -d ' ' -f 2,5
         cat /proc/sys/net/ipv4/ip_unprivileged_port_start";
     let (dir, network) = start().await?;
-    let all = pods(&network, ["new", "earlier", "plain"]).await?;
-    let [new, earlier, plain] = &all;
+    let all = pods(&network, ["new", "plain"]).await?;
+    let [new, plain] = &all;
     let changes =
         "ip link set eth0 down; ip link set eth0 name wan mtu 1300 up; ip route add blackhole default
         echo 1024 >/proc/sys/net/ipv4/ip_unprivileged_port_start";
-    let mut before = Vec::new();
-    for pod in [new, earlier] {
-        shell(pod, changes).await?;
-        before.push(shell(pod, STATE).await?);
-    }
-    // An earlier release left no alias on the node's end.
-    let veth = format!("veth{:08x}", earlier.address.to_bits());
-    let node = Pod {
-        namespace: network.node(),
-        address: network.node_address().v4,
-    };
-    shell(&node, &format!("ip link set {veth} alias ''")).await?;
-    // The kernel notes in the background that the pod's end has come up again.
-    let is_up = async {
-        while !shell(&node, &format!("ip link show {veth}"))
-            .await?
-            .contains("state UP")
-        {}
-        anyhow::Ok(())
-    };
-    timeout(SOON, is_up).await??;
+    shell(new, changes).await?;
+    let before = shell(new, STATE).await?;
     drop(network);
 
     let network = PodNetwork::start(config(dir.path())).await?;
-    for (uid, pod) in ["new", "earlier", "plain"].into_iter().zip(&all) {
+    for (uid, pod) in ["new", "plain"].into_iter().zip(&all) {
         let netns = pod.namespace.as_fd().try_clone_to_owned()?;
         network.attach(uid, netns).await?;
     }
     give_host_an_address(&network).await?;
     let socket = std::net::UdpSocket::bind((HOST, 0))?;
     network.open_tunnel(socket, [7; 32], Ipv4Addr::LOCALHOST).await?;
-    for (pod, before) in [new, earlier].into_iter().zip(before) {
-        let after = shell(pod, STATE).await?;
-        ensure!(after == before, "{before} became {after}");
-    }
+    let after = shell(new, STATE).await?;
+    ensure!(after == before, "{before} became {after}");
     let link = shell(plain, "ip link show eth0").await?;
     ensure!(
         !link.contains("mtu 1500 "),

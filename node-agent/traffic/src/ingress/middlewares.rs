@@ -127,7 +127,7 @@ struct Watch<K: Input> {
 #[derive(Clone, Copy)]
 enum State {
     Watching,
-    /// The server has answered 404, or 403 as earlier releases do.
+    /// The server has answered 404.
     NotOffered {
         since: Instant,
     },
@@ -206,7 +206,7 @@ impl<K: Input> Watch<K> {
         use watcher::Error::{InitialListFailed, WatchStartFailed};
         if let InitialListFailed(kube::Error::Api(status)) | WatchStartFailed(kube::Error::Api(status)) =
             error
-            && matches!(status.code, 403 | 404)
+            && status.code == 404
         {
             self.state = State::NotOffered {
                 since: Instant::now(),

@@ -10,7 +10,7 @@ use skiff_support::versioned::Format;
 /// The conventional WireGuard port. It is tried first, so that firewall rules can name it.
 const DEFAULT_PORT: u16 = 51820;
 
-/// The format of the file. 0.1.0 writes no version and ignores it.
+/// The format of the file. A file of 0.1.0 has no version.
 const FORMAT: Format = Format {
     version: 1,
     remedy: "restore it, or delete it to have a new tunnel key generated",

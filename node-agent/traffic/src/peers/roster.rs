@@ -144,9 +144,6 @@ impl Roster {
         self.nodes.get(&self.own).is_some_and(|entry| {
             annotations.iter().all(|(name, value)| {
                 let has = match *name {
-                    // Servers of earlier releases do not show the node key, so its absence is no reason to
-                    // write it.
-                    NODE_KEY if entry.node_key.is_none() => return true,
                     NODE_KEY => &entry.node_key,
                     TUNNEL_KEY => &entry.key,
                     TUNNEL_ENDPOINT => &entry.tunnel,

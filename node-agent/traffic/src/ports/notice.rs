@@ -9,7 +9,7 @@ pub(crate) const ANNOTATION: &str = "skiff.dev/machine";
 /// The most addresses that a node publishes besides those in its status.
 pub(crate) const MAX_ADDRESSES: usize = 64;
 
-/// The content of the annotation. A node of an earlier release has none, and counts as reserving no port.
+/// The content of the annotation. A Node without it counts as reserving no port.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Notice {

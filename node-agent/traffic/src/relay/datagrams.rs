@@ -37,16 +37,11 @@ impl ClusterDialer {
         relay::start(&self.network.node(), address, self.network.clone(), admits).await
     }
 
-    /// Returns the relay of the backend's node if a flow needs it to keep its client's address, and that node
-    /// has one.
-    pub(super) async fn find_datagram_relay(&self, client: IpAddr, backend: IpAddr) -> Option<SocketAddr> {
+    /// Returns the relay of the backend's node if a flow needs it to keep its client's address.
+    pub(super) fn find_datagram_relay(&self, client: IpAddr, backend: IpAddr) -> Option<SocketAddr> {
         source::usable(client, backend).filter(|client| !self.network.is_inside(*client))?;
-        let (address, dialer) = {
-            let peers = self.peers.read();
-            let (peer, dialer) = peers.at(backend)?;
-            (peer.tunnel_address(), Arc::clone(dialer))
-        };
-        dialer.relays_datagrams().await.then_some(address)
+        let peers = self.peers.read();
+        peers.at(backend).map(|(peer, _)| peer.tunnel_address())
     }
 
     /// Whether a relayed flow may begin. The tunnel has authenticated the sender's address, and a node may

@@ -32,7 +32,6 @@ use tracing::{debug, warn};
 
 use super::{
     Connection, DEAD_PEER_TIMEOUT, HANDSHAKE_TIMEOUT, identity,
-    version::{self, Version},
     wire::{self, Purpose, Request, Stream},
 };
 
@@ -48,10 +47,6 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_IDLE_CONNECTIONS: usize = 32;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The time after which an agent is asked for its version again, because it may have been upgraded or rolled
-/// back.
-const VERSION_LIFETIME: Duration = Duration::from_secs(60);
-
 /// The agent of another node.
 struct Agent {
     name: String,
@@ -61,8 +56,6 @@ struct Agent {
     host: Arc<Namespace>,
     /// The last handshake found no common protocol version.
     is_incompatible: AtomicBool,
-    /// The version of the last handshake that succeeded, and its time.
-    version: Mutex<Option<(Version, Instant)>>,
 }
 
 impl Agent {
@@ -70,11 +63,7 @@ impl Agent {
         let dial = async {
             let tcp = self.host.tcp_connect(self.address, None).await?;
             let name = ServerName::IpAddress(self.address.ip().into());
-            let tls = super::tls::connect(Arc::clone(&self.tls), name, settle(tcp, DEAD_PEER_TIMEOUT)?)
-                .await
-                .map_err(version::explain)?;
-            *self.version.lock() = Some((Version::of(&tls), Instant::now()));
-            io::Result::Ok(tls)
+            super::tls::connect(Arc::clone(&self.tls), name, settle(tcp, DEAD_PEER_TIMEOUT)?).await
         };
         let connected = timeout(deadline, dial)
             .await
@@ -84,7 +73,7 @@ impl Agent {
             .err()
             .filter(|error| error.kind() == io::ErrorKind::Unsupported);
         let was_incompatible = self.is_incompatible.swap(mismatch.is_some(), Relaxed);
-        if let Some(error) = mismatch.filter(|_| !was_incompatible) {
+        if !was_incompatible && let Some(error) = mismatch {
             warn!(node = self.name, %error, "cannot relay; connections take the tunnel");
         }
         connected
@@ -151,7 +140,6 @@ impl NodeDialer {
             tls,
             host,
             is_incompatible: AtomicBool::new(false),
-            version: Mutex::new(None),
         };
         let connections = Vec::new();
         let idle = Arc::new(Mutex::new(IdlePool {
@@ -284,30 +272,9 @@ impl NodeDialer {
             .take(Pool::Relay, Holder::pod(request.client.ip()), 1)
             .ok()?;
         let answer = self.ask(request).await?;
-        match answer {
-            Ok(connection) => {
-                let _ = self.recycle.send(connection);
-                Some(Ok(()))
-            }
-            Err(error) => Some(Err(error)),
-        }
-    }
-
-    /// Whether the agent relays datagrams. Connects to it if that is not known.
-    pub async fn relays_datagrams(&self) -> bool {
-        let known = *self.agent.version.lock();
-        let is_current = known.is_some_and(|(_, since)| since.elapsed() < VERSION_LIFETIME);
-        if !is_current && !self.is_reconnecting() {
-            match self.agent.connect(CONNECT_TIMEOUT).await {
-                Ok(connection) => self.idle.lock().keep(connection),
-                Err(error) if is_local_failure(&error) => {}
-                Err(_) => self.start_reconnecting(),
-            }
-        }
-        self.agent
-            .version
-            .lock()
-            .is_some_and(|(version, _)| version >= Version::V3)
+        Some(answer.map(|connection| {
+            let _ = self.recycle.send(connection);
+        }))
     }
 
     /// Sends a request, and returns the connection if the agent accepts; `None` if it is unreachable.
@@ -318,12 +285,12 @@ impl NodeDialer {
         // No reply means that the peer has closed the connection, the backend is slow, or the agent is
         // unreachable. A new connection shows which.
         if let Some(mut connection) = self.take_idle()
-            && let Ok(Ok(answer)) = timeout(POOLED_REPLY_TIMEOUT, ask_on(&mut connection, request)).await
+            && let Ok(Ok(answer)) = timeout(POOLED_REPLY_TIMEOUT, wire::ask(&mut connection, request)).await
         {
             return Some(self.answered(connection, answer));
         }
         match self.agent.connect(self.connect_timeout).await {
-            Ok(mut connection) => Some(match ask_on(&mut connection, request).await {
+            Ok(mut connection) => Some(match wire::ask(&mut connection, request).await {
                 Ok(answer) => self.answered(connection, answer),
                 Err(error) => Err(error),
             }),
@@ -349,15 +316,6 @@ impl NodeDialer {
     }
 }
 
-/// Sends a request like [`wire::ask`], but answers `Unsupported` itself if the connection's version lacks the
-/// request.
-async fn ask_on(connection: &mut Connection, request: Request) -> io::Result<io::Result<()>> {
-    if request.purpose == Purpose::Predial && Version::of(connection) < Version::V2 {
-        return Ok(Err(io::ErrorKind::Unsupported.into()));
-    }
-    wire::ask(connection, request).await
-}
-
 #[cfg(test)]
 mod tests {
     use std::net::{IpAddr, Ipv4Addr};
@@ -371,7 +329,11 @@ mod tests {
     };
 
     use super::{
-        super::{authenticate, testing::cut_off, tls::Identity},
+        super::{
+            authenticate,
+            testing::cut_off,
+            tls::{Identity, PROTOCOL},
+        },
         *,
     };
 
@@ -405,9 +367,6 @@ mod tests {
             let pause = *backend_delay.lock();
             sleep(pause).await;
             wire::answer(&mut connection, Ok(())).await?;
-            if request.purpose == Purpose::Predial {
-                continue;
-            }
             let mut stream = Stream::new(connection, recycle.downgrade());
             stream.shutdown().await?;
             stream.read_to_end(&mut Vec::new()).await?;
@@ -429,11 +388,11 @@ mod tests {
 
     impl FakePeer {
         async fn start() -> (Self, NodeDialer) {
-            Self::speaking(Version::protocols(), Version::protocols()).await
+            Self::speaking(vec![PROTOCOL.into()]).await
         }
 
-        /// Starts with these ALPN protocols at the peer and at the dialer.
-        async fn speaking(accepts: Vec<Vec<u8>>, offers: Vec<Vec<u8>>) -> (Self, NodeDialer) {
+        /// Starts with these ALPN protocols at the peer.
+        async fn speaking(accepts: Vec<Vec<u8>>) -> (Self, NodeDialer) {
             let mut identity = Identity::generate("other");
             Arc::make_mut(&mut identity.server).alpn_protocols = accepts;
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -456,8 +415,7 @@ mod tests {
                 _agent: AbortOnDropHandle::new(agent),
             };
             let here = Namespace::current("test").unwrap();
-            let mut tls = identity.client("other", None).unwrap();
-            Arc::make_mut(&mut tls).alpn_protocols = offers;
+            let tls = identity.client("other", None).unwrap();
             let tunnel = Arc::new(Tunnel(Arc::clone(&here)));
             let dialer = NodeDialer::new("other", address, tls, here, tunnel);
             (other, dialer)
@@ -531,48 +489,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_agent_without_alpn_relays_in_both_directions_and_is_never_asked_to_predial() {
-        let new = Version::protocols;
-        for (accepts, offers, predials) in [
-            (new(), new(), true),
-            (Vec::new(), new(), false),
-            (new(), Vec::new(), false),
-        ] {
-            let (other, dialer) = FakePeer::speaking(accepts, offers).await;
-            let request = Request {
-                purpose: Purpose::Predial,
-                backend: CLIENT,
-                client: CLIENT,
-            };
-            assert_eq!(dialer.predial(request).await.unwrap().is_ok(), predials);
-            assert!(other.is_relayed(&dialer, MAX_CONNECT_TIME).await);
-        }
-    }
-
-    #[tokio::test]
-    async fn datagrams_are_relayed_only_to_an_agent_of_version_3() {
-        let earlier = vec![b"skiff-relay/2".into()];
-        for (accepts, relays) in [
-            (Version::protocols(), true),
-            (earlier, false),
-            (Vec::new(), false),
-        ] {
-            let (_other, dialer) = FakePeer::speaking(accepts, Version::protocols()).await;
-            dialer.agent.connect(HANDSHAKE_TIMEOUT).await.unwrap();
-            assert_eq!(dialer.relays_datagrams().await, relays);
-        }
-    }
-
-    #[tokio::test]
     async fn an_agent_without_a_common_version_is_reported_and_reached_by_the_tunnel() {
-        let (other, dialer) = FakePeer::speaking(vec![b"skiff-relay/99".into()], Version::protocols()).await;
-        let error = dialer.agent.connect(HANDSHAKE_TIMEOUT).await.unwrap_err();
-        assert!(
-            error.to_string().contains("no common relay protocol version"),
-            "{error}"
-        );
-        assert!(dialer.is_incompatible());
-        assert!(!other.is_relayed(&dialer, MAX_CONNECT_TIME).await);
+        for accepts in [
+            vec![b"skiff-relay/99".into()],
+            vec![b"skiff-relay/3".into()],
+            Vec::new(),
+        ] {
+            let (other, dialer) = FakePeer::speaking(accepts).await;
+            let error = dialer.agent.connect(HANDSHAKE_TIMEOUT).await.unwrap_err();
+            assert!(
+                error.to_string().contains("no common relay protocol version"),
+                "{error}"
+            );
+            assert!(dialer.is_incompatible());
+            assert!(!other.is_relayed(&dialer, MAX_CONNECT_TIME).await);
+        }
     }
 
     #[tokio::test]

@@ -5,7 +5,7 @@ use std::{collections::HashMap, io};
 
 use tokio::sync::watch;
 
-/// The hash of each Node's key, by name; `None` where a server of an earlier release does not show it.
+/// The hash of each Node's key, by name; `None` for a Node that was stored without one.
 pub(crate) type ByNode = HashMap<String, Option<String>>;
 
 /// The current [`ByNode`].

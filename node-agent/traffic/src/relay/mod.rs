@@ -18,7 +18,6 @@ mod predial;
 mod testing;
 mod tls;
 mod transfer;
-mod version;
 mod wire;
 
 use std::{
@@ -90,7 +89,7 @@ pub(crate) struct RelayPeer {
     pub range: DualRange,
     /// Where its agent listens.
     pub address: SocketAddr,
-    /// The key of the node's certificate, if the server shows it.
+    /// The key of the node's certificate, if its Node names one.
     pub key: Option<String>,
 }
 
@@ -376,9 +375,7 @@ async fn authenticate(
     stream: TcpStream,
 ) -> io::Result<(String, Connection)> {
     let accept = tls::accept(server, settle(stream, DEAD_PEER_TIMEOUT)?);
-    let accepted = timeout(HANDSHAKE_TIMEOUT, accept)
-        .await?
-        .map_err(version::explain)?;
+    let accepted = timeout(HANDSHAKE_TIMEOUT, accept).await??;
     let certificate = tls::peer_certificate(&accepted);
     let node = tls::node_of(certificate.ok_or(io::ErrorKind::PermissionDenied)?)?;
     Ok((node, accepted))
@@ -404,8 +401,8 @@ impl Dialer for ClusterDialer {
         self.network.origin(client)
     }
 
-    async fn datagram_relay(&self, client: IpAddr, backend: IpAddr) -> Option<SocketAddr> {
-        self.find_datagram_relay(client, backend).await
+    fn datagram_relay(&self, client: IpAddr, backend: IpAddr) -> Option<SocketAddr> {
+        self.find_datagram_relay(client, backend)
     }
 
     fn allows(&self, protocol: Protocol, client: SocketAddr, backend: SocketAddr) -> bool {

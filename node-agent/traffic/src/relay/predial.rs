@@ -132,8 +132,7 @@ impl ClusterDialer {
     }
 }
 
-/// Asks a node to pre-dial. Returns `None` if it does not have the address, cannot be reached or does not
-/// support pre-dials.
+/// Asks a node to pre-dial. Returns `None` if it does not have the address or cannot be reached.
 async fn ask(node: &NodeDialer, request: Request) -> Option<Predial> {
     match node.predial(request).await?.map_err(|error| error.raw_os_error()) {
         Ok(()) => Some(Predial::Proceed(None)),

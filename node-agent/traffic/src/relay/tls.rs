@@ -4,8 +4,8 @@ use std::{io, sync::Arc};
 
 use anyhow::Context as _;
 use rustls::{
-    ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig,
-    SignatureScheme,
+    AlertDescription, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
+    ServerConfig, SignatureScheme,
     client::danger::HandshakeSignatureValid,
     crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _},
@@ -14,16 +14,27 @@ use rustls::{
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
+use skiff_protocol::names::peer::TRANSFER_PROTOCOL;
 use skiff_socket::{
     BufferedSocket,
     tls::{PresentedChain, RuleVerifier},
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::{Connection, version::Version};
+use super::Connection;
 
 /// The prefix of the common name in a node's certificate.
 const NODE_PREFIX: &str = "system:node:";
+
+/// The relay's protocol and its version, as ALPN names them.
+pub(super) const PROTOCOL: &str = "skiff-relay/4";
+
+/// The other agent does not speak [`PROTOCOL`].
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "no common relay protocol version (this agent speaks {PROTOCOL}); upgrade the node that runs the older skiff"
+)]
+struct NoCommonVersion;
 
 /// A node's TLS identity, as client and as server.
 pub(super) struct Identity {
@@ -78,10 +89,7 @@ impl Identity {
             .with_single_cert(certificates.clone(), key.clone_key())?;
         // Session resumption is off, because connections are pooled instead.
         server.send_tls13_tickets = 0;
-        server.alpn_protocols = Version::protocols();
-        server
-            .alpn_protocols
-            .push(skiff_protocol::names::peer::TRANSFER_PROTOCOL.into());
+        server.alpn_protocols = vec![PROTOCOL.into(), TRANSFER_PROTOCOL.into()];
         Ok(Self {
             server: Arc::new(server),
             certificates,
@@ -116,7 +124,7 @@ impl Identity {
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_client_auth_cert(self.certificates.clone(), self.key.clone_key())?;
-        config.alpn_protocols = Version::protocols();
+        config.alpn_protocols = vec![PROTOCOL.into()];
         Ok(Arc::new(config))
     }
 }
@@ -127,12 +135,32 @@ pub(super) async fn connect(
     name: ServerName<'static>,
     socket: BufferedSocket,
 ) -> io::Result<Connection> {
-    Ok(TlsConnector::from(config).connect(name, socket).await?.into())
+    let handshake = TlsConnector::from(config).connect(name, socket).await;
+    require_protocol(handshake.map(Connection::from))
 }
 
 /// Completes the handshake as the server.
 pub(super) async fn accept(config: Arc<ServerConfig>, socket: BufferedSocket) -> io::Result<Connection> {
-    Ok(TlsAcceptor::from(config).accept(socket).await?.into())
+    let handshake = TlsAcceptor::from(config).accept(socket).await;
+    require_protocol(handshake.map(Connection::from))
+}
+
+/// Turns a handshake that has agreed on no protocol into an `Unsupported` error that names the remedy.
+fn require_protocol(handshake: io::Result<Connection>) -> io::Result<Connection> {
+    let is_mismatch = match &handshake {
+        // rustls completes the handshake with a peer that names no protocol at all.
+        Ok(connection) => connection.get_ref().1.alpn_protocol().is_none(),
+        Err(error) => matches!(
+            error.get_ref().and_then(|inner| inner.downcast_ref()),
+            Some(
+                Error::NoApplicationProtocol | Error::AlertReceived(AlertDescription::NoApplicationProtocol)
+            )
+        ),
+    };
+    if is_mismatch {
+        return Err(io::Error::new(io::ErrorKind::Unsupported, NoCommonVersion));
+    }
+    handshake
 }
 
 /// Returns the verified certificate of the peer.

@@ -203,8 +203,8 @@ fn at(role: Role, service: &Service, addresses: impl IntoIterator<Item = IpAddr>
 }
 
 /// Returns the claims at the addresses that a controller has given to a Service. On an address of the pool,
-/// which Services may share, the controller lists the ports that each has got. A server of an earlier release
-/// lists none, and then all count.
+/// which Services may share, the controller lists the ports that each has got. A status that an earlier
+/// release has stored lists none, and then all count.
 fn assigned(service: &Service, location: &NodeLocation) -> Vec<Claim> {
     if convert::is_for_gateway(service) {
         return Vec::new();

@@ -105,8 +105,7 @@ async fn round(
     (key, rest)
 }
 
-/// Posts a demand, and returns the verdict; `None` for any failure, such as an election or the 404 of an
-/// older server.
+/// Posts a demand, and returns the verdict; `None` for any failure, such as during an election.
 async fn post(client: &Client, demand: &Demand) -> Option<Verdict> {
     let service = &demand.service;
     let (namespace, name) = service.split_once('/')?;

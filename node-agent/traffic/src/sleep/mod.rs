@@ -60,7 +60,7 @@ pub(crate) fn settings(service: &Service) -> Option<Settings> {
     let mut ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     let may_sleep = match state(service) {
         Some(state) => state != Reason::Unsupported.as_str(),
-        // An older server never writes the condition.
+        // The server has not written the condition yet.
         None => {
             settings.sleep_after.is_some()
                 && ports.all(|port| port.protocol.as_deref().is_none_or(|name| name == "TCP"))

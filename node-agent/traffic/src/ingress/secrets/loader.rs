@@ -19,7 +19,7 @@ use skiff_support::backoff::jittered;
 use skiff_support::chain;
 use tokio::{
     sync::watch,
-    time::{MissedTickBehavior, interval, sleep, timeout},
+    time::{sleep, timeout},
 };
 use tracing::debug;
 
@@ -34,10 +34,6 @@ pub(super) const MAX_READS: usize = 4;
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause of a failed read before it returns to the queue.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The interval at which up to [`POLL_BATCH`] Secrets are read again if the server signals no changes, as in
-/// release 0.2.0.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
-const POLL_BATCH: usize = 20;
 /// The limit on the certificates and credentials of one namespace, which every node holds. A usual chain has
 /// 2 to 6 KiB.
 const NAMESPACE_BYTES: usize = 32 << 20;
@@ -64,8 +60,6 @@ struct Loader {
     /// in the wrong order.
     reading: HashMap<String, bool>,
     signals: BoxStream<'static, Signal>,
-    /// All wanted Secrets in polling order, or `None` while the server signals changes.
-    polled: Option<Queue>,
 }
 
 /// Keeps `loaded` current until the sender of `wanted` is dropped.
@@ -84,10 +78,7 @@ pub(super) async fn run(
         reads: FuturesUnordered::new(),
         reading: HashMap::new(),
         signals: stream::pending().boxed(),
-        polled: None,
     };
-    let mut polls = interval(POLL_INTERVAL);
-    polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             changed = wanted.changed() => {
@@ -99,7 +90,6 @@ pub(super) async fn run(
             }
             Some(signal) = loader.signals.next() => loader.signalled(&signal),
             Some((key, result)) = loader.reads.next() => loader.finish(&key, result),
-            _ = polls.tick(), if loader.polled.is_some() => loader.poll(),
         }
         loader.start_reads();
     }
@@ -109,7 +99,6 @@ impl Loader {
     fn want(&mut self, keys: BTreeSet<String>) {
         if keys.is_empty() {
             self.signals = stream::pending().boxed();
-            self.polled = None;
         } else if self.wanted.is_empty() {
             self.signals = signal::follow(self.client.clone());
         }
@@ -122,14 +111,10 @@ impl Loader {
             loaded.retain(|key, _| keys.contains(key));
             false
         });
-        for queue in self.polled.iter_mut().chain([&mut self.due]) {
-            queue.retain(|key| keys.contains(key));
-        }
+        self.due.retain(|key| keys.contains(key));
         for key in keys {
             if !self.wanted.contains_key(&key) {
-                for queue in self.polled.iter_mut().chain([&mut self.due]) {
-                    queue.push(&key);
-                }
+                self.due.push(&key);
                 let bucket = bucket(key.trim_end_matches(CREDENTIALS));
                 self.wanted.insert(key, bucket);
             }
@@ -137,26 +122,10 @@ impl Loader {
     }
 
     fn signalled(&mut self, signal: &Signal) {
-        let queue = match signal {
-            Signal::Unavailable => self.polled.get_or_insert_default(),
-            Signal::Changed(_) | Signal::Reset => {
-                self.polled = None;
-                &mut self.due
-            }
-        };
         for (key, bucket) in &self.wanted {
             if !matches!(signal, Signal::Changed(buckets) if !buckets.contains(bucket)) {
-                queue.push(key);
+                self.due.push(key);
             }
-        }
-    }
-
-    fn poll(&mut self) {
-        let Some(polled) = &mut self.polled else { return };
-        let batch: Vec<_> = std::iter::from_fn(|| polled.pop()).take(POLL_BATCH).collect();
-        for key in batch {
-            polled.push(&key);
-            self.due.push(&key);
         }
     }
 
@@ -170,24 +139,11 @@ impl Loader {
             }
             self.reading.insert(key.clone(), false);
             let client = self.client.clone();
-            let types = self.types(&key);
             let read = async move {
-                let result = read(client, &key, types).await;
+                let result = read(client, &key).await;
                 (key, result)
             };
             self.reads.push(read.boxed());
-        }
-    }
-
-    /// Returns the types that a Secret may have, the likelier first.
-    fn types(&self, key: &str) -> &'static [&'static str] {
-        if key.ends_with(CREDENTIALS) {
-            &[OPAQUE, TLS]
-        } else if self.polled.is_some() {
-            // A server that has to be polled gives out no certificate of another type.
-            &[TLS]
-        } else {
-            &[TLS, OPAQUE]
         }
     }
 
@@ -216,14 +172,11 @@ impl Loader {
             let bytes = secret.data.as_ref().and_then(|data| data.get(name));
             bytes.map_or(&[][..], |bytes| &bytes.0)
         };
-        let size = match key.ends_with(CREDENTIALS) {
-            true => secret
-                .data
-                .iter()
-                .flatten()
-                .map(|(key, value)| key.len() + value.0.len())
-                .sum(),
-            false => data("tls.crt").len(),
+        let size = if key.ends_with(CREDENTIALS) {
+            let entries = secret.data.iter().flatten();
+            entries.map(|(key, value)| key.len() + value.0.len()).sum()
+        } else {
+            data("tls.crt").len()
         };
         let own = self.sizes.get(key).unwrap_or(&0);
         let others = self.namespace_sizes.get(namespace_of(key)).unwrap_or(&0) - own;
@@ -266,21 +219,23 @@ impl Loader {
     }
 }
 
-/// Reads a Secret; `None` if it does not exist or has none of `types`.
-async fn read(client: Client, key: &str, types: &[&str]) -> ReadResult {
+/// Reads a Secret; `None` if it does not exist or has neither of the two types.
+async fn read(client: Client, key: &str) -> ReadResult {
     let secret = key.trim_end_matches(CREDENTIALS);
     let (namespace, name) = secret.split_once('/').unwrap_or_default();
     let api = Api::<Secret>::namespaced(client, namespace);
+    // The likelier type is tried first.
+    let types = if secret == key {
+        [TLS, OPAQUE]
+    } else {
+        [OPAQUE, TLS]
+    };
     for kind in types {
         // The Node authorizer allows exactly this selector.
         let selected = ListParams::default().fields(&format!("metadata.name={name},type={kind}"));
         match timeout(READ_TIMEOUT, api.list(&selected)).await {
             Ok(Ok(list)) if list.items.is_empty() => continue,
             Ok(Ok(list)) => return Ok(list.items.into_iter().next()),
-            // Servers up to release 0.3.0 refuse a certificate of type Opaque.
-            Ok(Err(kube::Error::Api(status))) if status.code == 403 && *kind == OPAQUE && secret == key => {
-                continue;
-            }
             Ok(Err(error)) => debug!(%error, key, "reading a Secret failed; retrying"),
             Err(_) => debug!(key, "reading a Secret timed out; retrying"),
         }

@@ -2,8 +2,7 @@
 //!
 //! ```text
 //! wanted names ───────────────────┐
-//! the server's changes (signal) ──┼─► queue ─► at most four requests ─► loaded
-//! a timer, with an older server ──┘
+//! the server's changes (signal) ──┴─► queue ─► at most four requests ─► loaded
 //! ```
 
 mod credentials;

@@ -11,13 +11,11 @@ use kube::Client;
 use serde::Deserialize;
 use skiff_node_client::retry;
 use skiff_protocol::ingress::secret_changes::{GROUP, RESOURCE, VERSION};
-use skiff_support::backoff::{Backoff, jittered};
+use skiff_support::backoff::Backoff;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(3);
-/// The longest wait before asking a server again that does not offer the stream.
-const UNAVAILABLE_DELAY: Duration = Duration::from_secs(40);
 /// The timeout for one line. The server sends a line every minute.
 const READ_TIMEOUT: Duration = Duration::from_secs(150);
 
@@ -27,8 +25,6 @@ pub(super) enum Signal {
     Changed(HashSet<u16>),
     /// Any Secret may have changed.
     Reset,
-    /// The server is too old to signal changes. This state lasts until the next signal.
-    Unavailable,
 }
 
 #[derive(Deserialize)]
@@ -80,10 +76,6 @@ impl Follower {
             self.delay = self.backoff.next_jittered();
             match open(self.client.clone(), self.revision).await {
                 Ok(lines) => self.lines = Some(lines),
-                Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => {
-                    self.delay = jittered(UNAVAILABLE_DELAY);
-                    return Signal::Unavailable;
-                }
                 Err(error) => debug!(%error, "watching for changed Secrets failed; retrying"),
             }
         }

@@ -22,12 +22,10 @@ const LATENCY: Duration = Duration::from_millis(10);
 
 #[derive(Default)]
 struct Server {
-    has_stream: bool,
     /// The data of every Secret in the namespace `blue`. No other exists.
     data: Option<Value>,
     /// Whether those Secrets have the type Opaque.
     is_opaque: bool,
-    refuses_opaque: bool,
     stream: Option<mpsc::UnboundedSender<Value>>,
     stream_requests: Vec<String>,
     reads: usize,
@@ -44,9 +42,6 @@ async fn answer(server: Shared, uri: String) -> Response<UnsyncBoxBody<Bytes, In
     };
     if uri.contains("watch=true") {
         let mut server = server.lock();
-        if !server.has_stream {
-            return whole(403, json!({"kind": "Status", "status": "Failure", "code": 403}));
-        }
         let (sender, mut lines) = mpsc::unbounded_channel();
         if !uri.contains("resourceVersion") {
             sender.send(json!({"revision": 1})).unwrap();
@@ -60,16 +55,14 @@ async fn answer(server: Shared, uri: String) -> Response<UnsyncBoxBody<Bytes, In
     let data = {
         let mut server = server.lock();
         let asks_opaque = uri.contains("Opaque");
-        if asks_opaque && server.refuses_opaque {
-            return whole(403, json!({"kind": "Status", "status": "Failure", "code": 403}));
-        }
         server.reads += 1;
         server.open_reads += 1;
         server.most_open_reads = server.most_open_reads.max(server.open_reads);
-        server
-            .data
-            .clone()
-            .filter(|_| uri.contains("/blue/") && asks_opaque == server.is_opaque)
+        if uri.contains("/blue/") && asks_opaque == server.is_opaque {
+            server.data.clone()
+        } else {
+            None
+        }
     };
     sleep(LATENCY).await;
     server.lock().open_reads -= 1;
@@ -77,9 +70,8 @@ async fn answer(server: Shared, uri: String) -> Response<UnsyncBoxBody<Bytes, In
     whole(200, json!({"metadata": {}, "items": items}))
 }
 
-fn start(has_stream: bool) -> (Shared, Secrets) {
+fn start() -> (Shared, Secrets) {
     let server = Shared::default();
-    server.lock().has_stream = has_stream;
     let shared = Arc::clone(&server);
     let service = tower::service_fn(move |request: Request<Body>| {
         let answer = answer(Arc::clone(&shared), request.uri().to_string());
@@ -127,7 +119,7 @@ fn many_names() -> BTreeSet<String> {
 
 #[tokio::test(start_paused = true)]
 async fn many_names_take_few_requests_at_once_and_do_not_delay_another_namespace() {
-    let (server, mut secrets) = start(true);
+    let (server, mut secrets) = start();
     let leaf = rotate(&server, 0);
     secrets.request(many_names());
     wait_until(&mut secrets, 1, |secrets| serves(secrets, &leaf)).await;
@@ -159,26 +151,8 @@ async fn many_names_take_few_requests_at_once_and_do_not_delay_another_namespace
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_older_server_is_polled_at_a_bounded_rate_until_its_upgrade() {
-    let (server, mut secrets) = start(false);
-    secrets.request(many_names());
-    wait_until(&mut secrets, 10, Secrets::is_complete).await;
-    let leaf = rotate(&server, 0);
-    wait_until(&mut secrets, 3, |secrets| serves(secrets, &leaf)).await;
-    let reads = server.lock().reads;
-    sleep(Duration::from_secs(60)).await;
-    assert!(server.lock().reads - reads <= 620);
-
-    server.lock().has_stream = true;
-    sleep(Duration::from_secs(60)).await;
-    let reads = server.lock().reads;
-    sleep(Duration::from_secs(60)).await;
-    assert_eq!(server.lock().reads, reads);
-}
-
-#[tokio::test(start_paused = true)]
 async fn the_certificates_of_a_namespace_have_a_budget() {
-    let (server, mut secrets) = start(true);
+    let (server, mut secrets) = start();
     rotate(&server, 1 << 20);
     secrets.request((0..33).map(|number| format!("blue/{number}")).collect());
     wait_until(&mut secrets, 10, Secrets::is_complete).await;
@@ -187,14 +161,11 @@ async fn the_certificates_of_a_namespace_have_a_budget() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_opaque_certificate_is_served_unless_the_server_is_too_old_to_give_it_out() {
-    for refuses_opaque in [false, true] {
-        let (server, mut secrets) = start(true);
-        let leaf = rotate(&server, 0);
-        server.lock().is_opaque = true;
-        server.lock().refuses_opaque = refuses_opaque;
-        secrets.request(["blue/site".to_owned()].into());
-        wait_until(&mut secrets, 1, Secrets::is_complete).await;
-        assert_eq!(serves(&secrets, &leaf), !refuses_opaque);
-    }
+async fn an_opaque_certificate_is_served() {
+    let (server, mut secrets) = start();
+    let leaf = rotate(&server, 0);
+    server.lock().is_opaque = true;
+    secrets.request(["blue/site".to_owned()].into());
+    wait_until(&mut secrets, 1, Secrets::is_complete).await;
+    assert!(serves(&secrets, &leaf));
 }

@@ -3,14 +3,13 @@
 //! A frame is one byte of type, three bytes of length, and the payload:
 //! ```text
 //! O  "backend client"   open: connect to the backend on behalf of the client        dialler ─►
-//! P  "address client"   pre-dial for a host listener at the address (version 2)      dialler ─►
+//! P  "address client"   pre-dial for a host listener at the address                  dialler ─►
 //! A  ""                 accepted                                                     ◄─ node of the backend
 //! R  errno              refused                                                      ◄─ node of the backend
 //! D  bytes              data                                                         both ways
 //! D  ""                 the next frame is an urgent byte                             both ways
 //! E  ""                 end of data in this direction: a half-close                  both ways
 //! ```
-//! A peer without support for urgent bytes skips the empty frame and reads them as ordinary data.
 //! After an end in both directions, a refusal, or any answer to `P`, the connection can carry another stream.
 //! A connection that breaks before that is a reset.
 
@@ -37,21 +36,16 @@ const DATA: u8 = b'D';
 const END: u8 = b'E';
 
 const HEADER_BYTES: usize = 4;
-/// The largest payload of a frame before version 4: a multiple of the TLS record size, less the header.
-const MAX_DATA_BYTES: usize = 64 * 1024 - HEADER_BYTES;
-/// The largest payload of a frame since version 4, which is all that the header can express. No reader
+/// The largest payload of a data frame, which is all that the header can express. No reader
 /// buffers a whole frame.
-const MAX_LONG_DATA_BYTES: usize = 0xff_ffff;
+const MAX_DATA_BYTES: usize = 0xff_ffff;
 /// The largest payload of a request or a reply, which is a line of text.
 const MAX_LINE_BYTES: usize = 256;
 
 /// The transport of frames: a [`Connection`], or any byte stream in tests.
-pub(super) trait Wire: AsyncRead + AsyncWrite + Unpin {
-    /// Whether both ends allow the data frames of version 4.
-    fn has_long_frames(&self) -> bool {
-        false
-    }
-}
+pub(super) trait Wire: AsyncRead + AsyncWrite + Unpin {}
+
+impl<C: AsyncRead + AsyncWrite + Unpin> Wire for C {}
 
 /// The kind of a [`Request`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,8 +154,6 @@ pub(super) async fn answer(connection: &mut impl Wire, outcome: Result<(), &io::
 pub(super) struct Stream<C: Wire = Connection> {
     connection: Option<C>,
     recycle: mpsc::WeakUnboundedSender<C>,
-    /// The largest payload of a data frame, in both directions.
-    max_data_bytes: usize,
     /// The header bytes received so far, and their count.
     head: [u8; HEADER_BYTES],
     head_length: usize,
@@ -183,11 +175,6 @@ pub(super) struct Stream<C: Wire = Connection> {
 impl<C: Wire> Stream<C> {
     pub fn new(connection: C, recycle: mpsc::WeakUnboundedSender<C>) -> Self {
         Self {
-            max_data_bytes: if connection.has_long_frames() {
-                MAX_LONG_DATA_BYTES
-            } else {
-                MAX_DATA_BYTES
-            },
             connection: Some(connection),
             recycle,
             head: [0; HEADER_BYTES],
@@ -227,7 +214,7 @@ impl<C: Wire> Stream<C> {
             self.head_length = 0;
             match self.head[0] {
                 DATA if length_of(self.head) == 0 => self.next_is_urgent = true,
-                DATA if length_of(self.head) <= self.max_data_bytes => {
+                DATA => {
                     self.to_read = length_of(self.head);
                     self.is_urgent = std::mem::take(&mut self.next_is_urgent);
                 }
@@ -287,7 +274,7 @@ impl<C: Wire> AsyncWrite for Stream<C> {
         }
         loop {
             if this.sent == HEADER_BYTES && this.to_write == 0 {
-                this.begin_frame(DATA, bytes.len().min(this.max_data_bytes));
+                this.begin_frame(DATA, bytes.len().min(MAX_DATA_BYTES));
             }
             // The header of a frame in progress announced this many bytes; the caller never retries with
             // fewer.
@@ -364,7 +351,7 @@ impl<C: Wire> Drop for Stream<C> {
 #[cfg(test)]
 mod golden;
 #[cfg(test)]
-mod version_tests;
+mod tls_tests;
 
 #[cfg(test)]
 mod tests {
@@ -385,8 +372,6 @@ mod tests {
         backend: SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 244, 1, 2)), 80),
         client: SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 244, 0, 9)), 5000),
     };
-
-    impl Wire for DuplexStream {}
 
     fn frame(kind: u8, data: &[u8]) -> Vec<u8> {
         [&header(kind, data.len()), data].concat()
@@ -422,7 +407,7 @@ mod tests {
 
     #[tokio::test]
     async fn streams_follow_each_other_over_one_connection_however_it_tears_the_frames() {
-        let long: Vec<u8> = (0..3 * MAX_DATA_BYTES + 5).map(|i| i as u8).collect();
+        let long: Vec<u8> = (0..200_000).map(|i| i as u8).collect();
         for room in [1, 5, 1 << 20] {
             let (mut near, mut far) = duplex(room);
             for data in [&long[..], b"", b"x"] {
@@ -537,12 +522,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn frames_that_are_too_long_or_mean_nothing_are_malformed() {
+    async fn the_longest_frame_is_read_and_frames_that_mean_nothing_are_malformed() {
         let longest = [frame(DATA, &vec![7; MAX_DATA_BYTES]), frame(END, b"")].concat();
         assert_eq!(read_all(&longest).await.unwrap().len(), MAX_DATA_BYTES);
         let odd = [
-            header(DATA, MAX_DATA_BYTES + 1).to_vec(),
-            header(DATA, 0xff_ffff).to_vec(),
             frame(END, b"and more"),
             frame(ACCEPTED, b""),
             frame(OPEN, b"1.1.1.1:1 2.2.2.2:2"),
