@@ -432,7 +432,7 @@ pub(crate) fn tcp_socket(address: SocketAddr) -> io::Result<Socket> {
 }
 
 /// Returns the wildcard address of the family of `ip`.
-pub(crate) fn unspecified(ip: IpAddr) -> IpAddr {
+pub fn unspecified(ip: IpAddr) -> IpAddr {
     match ip {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),

@@ -25,6 +25,7 @@ const PEERS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts the network, the proxy and DNS, after which the node is ready. Starts Services last, then reports
 /// changes of egress.
+#[tracing::instrument(name = "pod network", skip_all)]
 pub(crate) async fn run(
     context: Arc<Context>,
     state: watch::Sender<NetworkStatus>,
@@ -124,14 +125,16 @@ async fn try_bring_up(
     let proxy = match context.proxy() {
         Some(proxy) => proxy,
         None => {
+            let translation = if context.config.userspace_proxy {
+                None
+            } else {
+                network.translation()
+            };
             let proxy = Proxy::start(skiff_netns_proxy::Config {
                 node: network.node(),
                 host: network.host(),
                 dialer: Arc::clone(&dialer) as Arc<dyn skiff_netns_proxy::Dialer>,
-                translator: network
-                    .translation()
-                    .filter(|_| !context.config.userspace_proxy)
-                    .map(|translation| translation as Arc<dyn skiff_netns_proxy::Translator>),
+                translator: translation.map(|translation| translation as _),
                 handover: std::mem::take(handover),
             })
             .context("start the Service proxy")?;

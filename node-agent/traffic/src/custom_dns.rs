@@ -90,13 +90,9 @@ pub(crate) fn start(context: &Context, network: &Arc<PodNetwork>, dns: Arc<Dns>)
                 in_place(|| apply(&loaders, &dns));
             }
             if let Some(problem) = &problem {
-                warn!(
-                    config_map = name,
-                    problem = problem.message,
-                    "the DNS configuration has faults"
-                );
+                warn!(problem = problem.message, "the DNS configuration has faults");
             } else if exists {
-                info!(config_map = name, "applied the DNS configuration");
+                info!("applied the DNS configuration");
             }
             problems.set::<ConfigMap>(name, Finder::Shared("skiff-dns"), problem);
         }));
@@ -111,6 +107,7 @@ fn apply(loaders: &[Loader], dns: &Dns) {
 }
 
 /// Passes on each version of a ConfigMap, and an empty one if there is none.
+#[tracing::instrument(name = "custom DNS", skip_all, fields(config_map = name))]
 async fn follow(api: Api<ConfigMap>, name: &'static str, apply: impl Fn(ConfigMap)) {
     let selector = format!("metadata.name={name}");
     let mut changes = retry::watch(api, watcher::Config::default().fields(&selector));
@@ -184,10 +181,7 @@ impl Loader {
 
     fn save(&self, data: BTreeMap<String, String>) -> io::Result<()> {
         if data.is_empty() {
-            return match fs::remove_file(&self.file) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-                removed => removed,
-            };
+            return skiff_support::absence::if_present(fs::remove_file(&self.file)).map(drop);
         }
         let map = ConfigMap {
             data: Some(data),

@@ -161,6 +161,7 @@ impl Problems {
 
     /// Writes the events until the future is dropped. `file` lists those that a later call must mark as ended
     /// unless they still hold.
+    #[tracing::instrument(name = "problem events", skip_all)]
     pub async fn report(&self, client: Client, file: &Path) -> std::convert::Infallible {
         let mut saved: OpenEvents = match FORMAT.read(file) {
             Ok(saved) => saved.unwrap_or_default(),

@@ -11,6 +11,7 @@ use std::{
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Pod;
 use skiff_netns_proxy::{Proxy, Service};
+use skiff_objects::PodFacts as _;
 use skiff_pod_network::PodAddress;
 use skiff_pod_spec::pod::{self, uid};
 use skiff_protocol::ports::MAX_HOST_IPS;
@@ -22,6 +23,7 @@ use crate::{
     context::Context,
     events::{Finder, Problem},
     ports::{Claim, Ports, Role},
+    services::convert,
 };
 
 /// The interval at which the host ports that pods held under the previous agent are checked against the
@@ -70,7 +72,7 @@ fn spec_source(pod: &Pod) -> String {
 
 /// Describes the host ports that stay closed because their `hostIP` is not an address.
 fn invalid_host_ips(pod: &Pod) -> impl Iterator<Item = String> {
-    pod::ports(pod).filter_map(|port| {
+    pod.pod_ports().filter_map(|port| {
         let number = port.host_port.filter(|number| *number != 0)?;
         let text = port.host_ip.as_deref().filter(|text| !text.is_empty() && text.parse::<IpAddr>().is_err())?;
         Some(format!("cannot listen on port {number}: the hostIP {text:?} is not an IP address; correct it, or leave it out"))
@@ -81,7 +83,7 @@ fn invalid_host_ips(pod: &Pod) -> impl Iterator<Item = String> {
 /// admitted names too many.
 fn excess_host_ips(pod: &Pod) -> impl Iterator<Item = String> {
     let mut addresses: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-    for port in pod::ports(pod) {
+    for port in pod.pod_ports() {
         if let Some(number @ 1..) = port.host_port {
             let protocol = port.protocol.as_deref().unwrap_or("TCP");
             addresses
@@ -179,15 +181,11 @@ pub(crate) fn host_ports(pod: &Pod, ip: Ipv4Addr, default_address: Option<IpAddr
     // Validation lets a sidecar repeat the host port of another container. The first mention counts.
     let mut names = BTreeSet::new();
     let mut counts: BTreeMap<_, usize> = BTreeMap::new();
-    pod::ports(pod)
+    pod.pod_ports()
         .filter_map(|port| {
             let number = u16::try_from(port.container_port).ok()?;
             let host_port = u16::try_from(port.host_port?).ok().filter(|port| *port != 0)?;
-            let protocol = match port.protocol.as_deref().unwrap_or("TCP") {
-                "TCP" => skiff_netns_proxy::Protocol::Tcp,
-                "UDP" => skiff_netns_proxy::Protocol::Udp,
-                _ => return None,
-            };
+            let protocol = convert::protocol(port.protocol.as_deref())?;
             let address = match port.host_ip.as_deref() {
                 None | Some("") => None,
                 // The API does not validate the field. A port that is meant for one address must not listen
@@ -259,12 +257,7 @@ pub(crate) async fn release_remembered(
             continue;
         }
         let mut pods = local_pods();
-        pods.retain(|pod| {
-            !matches!(
-                pod.status.as_ref().and_then(|status| status.phase.as_deref()),
-                Some("Succeeded" | "Failed")
-            )
-        });
+        pods.retain(|pod| !pod.has_ended());
         let services = pods
             .iter()
             .flat_map(|pod| host_ports(pod, Ipv4Addr::UNSPECIFIED, None));

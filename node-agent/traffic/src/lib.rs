@@ -55,9 +55,10 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 use skiff_netns_proxy::{Handover, exposition::Exposition, hold::Visit, succession};
 use skiff_node_client::NodeContext;
+use skiff_objects::PodFacts as _;
 use skiff_pod_network::{OwnSysctls, PodAddress, PodNetwork};
 use skiff_pod_spec::{pod, sysctls};
-use skiff_support::chain;
+use skiff_support::{absence::if_present, chain};
 use skiff_tasks::Tasks;
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -269,7 +270,7 @@ impl Traffic {
     /// Closes the host ports of a pod and [frees its addresses](Self::free_addresses).
     pub async fn detach(&self, pod: &Pod) {
         host_ports::close(&self.context, pod).await;
-        if pod::host_network(pod) {
+        if pod.uses_host_network() {
             return;
         }
         self.services
@@ -376,9 +377,7 @@ impl Traffic {
             return;
         }
         let path = pod_network::ranges_file(&self.context.config.run_dir);
-        if let Err(error) = std::fs::remove_file(&path)
-            && error.kind() != io::ErrorKind::NotFound
-        {
+        if let Err(error) = if_present(std::fs::remove_file(&path)) {
             warn!(%error, ?path, "failed to remove the saved podCIDRs");
         }
     }
@@ -396,9 +395,9 @@ impl Traffic {
     /// Returns the JSON of [`skiff_protocol::sleep::ACTIVITY_PATH`]. It is empty while the kernel may have an
     /// earlier agent's rules.
     pub async fn activity_report(&self, asked: &BTreeMap<String, Option<String>>) -> Value {
-        let is_loading = succession::loading_parts().borrow().contains(&SERVICES);
-        let Some(proxy) = self.context.proxy().filter(|_| !is_loading) else {
-            return json!({});
+        let proxy = match self.context.proxy() {
+            Some(proxy) if !succession::loading_parts().borrow().contains(&SERVICES) => proxy,
+            _ => return json!({}),
         };
         let routes_applied = self.services.routes_applied();
         json!(sleep::activity::report(&self.services.sleepers, proxy, asked, routes_applied).await)

@@ -63,10 +63,10 @@ pub(crate) async fn settings(context: &Context) -> anyhow::Result<skiff_pod_netw
     let mut network = network_with(&context.config, ranges);
     // Pods scrape the kubelet endpoint at the node's address. An address that the user chose is left as it
     // is.
-    let is_chosen = context.config.own_ports.kubelet_address.is_some();
-    let address = context.config.loopback.published_at;
-    let address = address.filter(|_| !is_chosen && context.kubelet_port != 0);
-    network.machine.kubelet = address.map(|ip| (ip, context.kubelet_port).into());
+    if context.config.own_ports.kubelet_address.is_none() && context.kubelet_port != 0 {
+        let address = context.config.loopback.published_at;
+        network.machine.kubelet = address.map(|ip| (ip, context.kubelet_port).into());
+    }
     Ok(network)
 }
 

@@ -40,11 +40,7 @@ pub(crate) fn start(context: &Arc<Context>, services: Arc<services::Table>, ingr
         return;
     };
     let report = watch::Sender::default();
-    context.tasks.spawn(annotation::publish(
-        Arc::clone(context),
-        REPORT_ANNOTATION,
-        report.subscribe(),
-    ));
+    annotation::publish(context, report.subscribe(), annotation::json(REPORT_ANNOTATION));
     let controller = Controller {
         context: Arc::clone(context),
         backends: Backends::new(Arc::clone(&services), proxy.clone()),
@@ -73,6 +69,7 @@ struct Controller {
 }
 
 impl Controller {
+    #[tracing::instrument(name = "gateways", skip_all)]
     async fn run(mut self) {
         let loaded = self.context.http_ports.gateways_loaded.clone();
         let mut has_gateways = self.services.has_gateways.subscribe();

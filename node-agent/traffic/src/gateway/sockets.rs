@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
     sync::Arc,
     time::Duration,
 };
@@ -232,27 +231,19 @@ impl Entry {
                     .map_err(|error| error.source)?;
                 // Without endpoints nothing is bound, so the port is tested. A port that another program has
                 // must not be reported as open.
-                match ip.filter(|_| groups.iter().all(|group| group.members.is_empty())) {
-                    Some(ip) => {
-                        binder
-                            .can_listen(&[], proxy::Protocol::Udp, (ip, socket.port).into())
-                            .await
-                    }
-                    None => Ok(()),
+                if let Some(ip) = ip
+                    && groups.iter().all(|group| group.members.is_empty())
+                {
+                    let address = (ip, socket.port).into();
+                    binder.can_listen(&[], proxy::Protocol::Udp, address).await?;
                 }
+                Ok(())
             }
         }
     }
 }
 
 fn udp_service(context: &Context, name: &str, socket: Socket, backends: Vec<Backend>) -> proxy::Service {
-    let all_of_family = |ip: IpAddr| -> IpAddr {
-        if ip.is_ipv4() {
-            Ipv4Addr::UNSPECIFIED.into()
-        } else {
-            Ipv6Addr::UNSPECIFIED.into()
-        }
-    };
     proxy::Service {
         name: name.to_owned(),
         addresses: Vec::new(),
@@ -266,7 +257,12 @@ fn udp_service(context: &Context, name: &str, socket: Socket, backends: Vec<Back
         affinity: None,
         host_addresses: match context.config.ingress.address {
             Some(only) => vec![only],
-            None => context.node.host_ips().into_iter().map(all_of_family).collect(),
+            None => context
+                .node
+                .host_ips()
+                .into_iter()
+                .map(proxy::netns::unspecified)
+                .collect(),
         },
         external: socket.address.into_iter().collect(),
         clients: None,

@@ -17,36 +17,19 @@ use crate::{
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-#[derive(Clone, Copy, PartialEq)]
-enum Scheme {
-    Http,
-    Https,
-}
-
-impl Scheme {
-    fn greeting(self) -> Greeting {
-        match self {
-            Self::Http => Greeting::Http,
-            Self::Https => Greeting::Tls,
-        }
-    }
-
-    /// Claims the port `number` for this scheme, or withdraws the claim on a default port. A configured port
-    /// is always claimed.
-    async fn claim(self, context: &Context, number: Option<u16>) -> io::Result<()> {
-        let greeting = self.greeting();
-        let address = context.config.ingress.address;
-        let mut claims = Vec::from_iter(own::of_ingress(&context.config, greeting));
-        // The configured port 0 stands for any, so the port that was opened needs a claim of its own.
-        let other = number.filter(|number| claims.iter().all(|claim| claim.address.port() != *number));
-        claims
-            .extend(other.map(|number| Claim::new(Role::Ingress(greeting), Protocol::Tcp, address, number)));
-        let owner = ingress_owner(greeting);
-        let last = claims.last().copied();
-        context.ports.claim(owner, claims);
-        context.commit_ports().await;
-        Ok(last.map_or(Ok(()), |claim| context.ports.ask(owner, claim))?)
-    }
+/// Claims the port `number` for HTTP or TLS, or withdraws the claim on a default port. A configured port
+/// is always claimed.
+async fn claim(context: &Context, greeting: Greeting, number: Option<u16>) -> io::Result<()> {
+    let address = context.config.ingress.address;
+    let mut claims = Vec::from_iter(own::of_ingress(&context.config, greeting));
+    // The configured port 0 stands for any, so the port that was opened needs a claim of its own.
+    let other = number.filter(|number| claims.iter().all(|claim| claim.address.port() != *number));
+    claims.extend(other.map(|number| Claim::new(Role::Ingress(greeting), Protocol::Tcp, address, number)));
+    let owner = ingress_owner(greeting);
+    let last = claims.last().copied();
+    context.ports.claim(owner, claims);
+    context.commit_ports().await;
+    Ok(last.map_or(Ok(()), |claim| context.ports.ask(owner, claim))?)
 }
 
 /// Whether the kernel lets this process listen on a TCP port, whoever has it now.
@@ -89,12 +72,12 @@ impl Listeners {
         }
         context.http_ports.gateways_loaded.cancelled().await;
         let mut errors = Vec::new();
-        for (scheme, known) in [
-            (Scheme::Http, self.status.http),
-            (Scheme::Https, self.status.https),
+        for (greeting, known) in [
+            (Greeting::Http, self.status.http),
+            (Greeting::Tls, self.status.https),
         ] {
             if known.is_none()
-                && let Err(error) = self.open_allowed(context, proxy, scheme).await
+                && let Err(error) = self.open_allowed(context, proxy, greeting).await
             {
                 errors.push(error);
             }
@@ -114,18 +97,24 @@ impl Listeners {
 
     /// Opens the configured port, or else the standard one if that is permitted, or else the unprivileged
     /// one.
-    async fn open_allowed(&mut self, context: &Context, proxy: &Proxy, scheme: Scheme) -> Result<(), String> {
+    async fn open_allowed(
+        &mut self,
+        context: &Context,
+        proxy: &Proxy,
+        greeting: Greeting,
+    ) -> Result<(), String> {
         let config = &context.config.ingress;
-        let (configured, standard, unprivileged, flag) = match scheme {
-            Scheme::Http => (config.http_port, 80, 8080, "--ingress-http-port"),
-            Scheme::Https => (config.https_port, 443, 8443, "--ingress-https-port"),
+        let (configured, standard, unprivileged, flag) = if greeting == Greeting::Tls {
+            (config.https_port, 443, 8443, "--ingress-https-port")
+        } else {
+            (config.http_port, 80, 8080, "--ingress-http-port")
         };
         let port = match configured {
             Some(port) => port,
             None if is_permitted(context, standard).await => standard,
             None => unprivileged,
         };
-        let opened = self.open_port(context, proxy, scheme, port).await;
+        let opened = self.open_port(context, proxy, greeting, port).await;
         opened.map_err(|error| {
             let remedy = match error.kind() {
                 io::ErrorKind::AddrInUse => format!("; free it, or choose another with {flag}"),
@@ -144,15 +133,15 @@ impl Listeners {
         &mut self,
         context: &Context,
         proxy: &Proxy,
-        scheme: Scheme,
+        greeting: Greeting,
         number: u16,
     ) -> io::Result<()> {
-        let tls = scheme == Scheme::Https;
+        let tls = greeting == Greeting::Tls;
         if self.ports.iter().any(|port| port.address.port() == number) {
             return Err(io::Error::from_raw_os_error(libc::EADDRINUSE));
         }
-        scheme.claim(context, Some(number)).await?;
-        let owner = ingress_owner(scheme.greeting());
+        claim(context, greeting, Some(number)).await?;
+        let owner = ingress_owner(greeting);
         let address = context.config.ingress.address;
         let [http, https] = [self.status.http, self.status.https].map(|known| Some(known?.port()));
         let announce = |number| {
@@ -171,14 +160,15 @@ impl Listeners {
         announce(opened.as_ref().ok().map(|port| port.address.port()));
         let port = opened?;
         info!(address = %port.address, tls, "the Ingress proxy listens");
-        match scheme {
-            Scheme::Http => self.status.http = Some(port.address),
-            Scheme::Https => self.status.https = Some(port.address),
+        if tls {
+            self.status.https = Some(port.address);
+        } else {
+            self.status.http = Some(port.address);
         }
         let opened_number = port.address.port();
         self.ports.push(port);
         self.proxy = Some(proxy.clone());
-        scheme.claim(context, Some(opened_number)).await
+        claim(context, greeting, Some(opened_number)).await
     }
 
     /// Closes the ports that no Gateway uses, and lets requests finish in the background.
@@ -188,9 +178,9 @@ impl Listeners {
         if let Some(proxy) = closed.proxy {
             proxy.set_ingress_ports(IngressPorts::default());
         }
-        for scheme in [Scheme::Http, Scheme::Https] {
+        for greeting in [Greeting::Http, Greeting::Tls] {
             // The refusal of a configured port matters only when it is to be opened.
-            let _ = scheme.claim(context, None).await;
+            let _ = claim(context, greeting, None).await;
         }
     }
 }

@@ -11,10 +11,10 @@ use k8s_openapi::{
     NamespaceResourceScope, api::core::v1::Namespace, apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use kube::{
-    Api, Client, Resource,
+    Api, Client, Resource, ResourceExt as _,
     runtime::watcher::{self, Event},
 };
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 use serde_json::Value;
 use skiff_node_client::{items, retry};
 use skiff_protocol::ingress::traefik::{self, Fault, GROUPS, Lookup, Middleware, PLURAL, Redirect, VERSION};
@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
 use super::source::Source;
+use crate::mirror::Store;
 
 /// How long routes wait for the first lists, so that a restart of the agent does not close them for a moment.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,23 +36,11 @@ const UNUSED_DELAY: Duration = Duration::from_secs(600);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// A Middleware of the group with this index in [`GROUPS`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
 struct Object<const GROUP: usize> {
     metadata: ObjectMeta,
     spec: Value,
-}
-
-impl<'de, const GROUP: usize> Deserialize<'de> for Object<GROUP> {
-    fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-        #[derive(Default, Deserialize)]
-        #[serde(default)]
-        struct Fields {
-            metadata: ObjectMeta,
-            spec: Value,
-        }
-        let Fields { metadata, spec } = Fields::deserialize(source)?;
-        Ok(Self { metadata, spec })
-    }
 }
 
 impl<const GROUP: usize> Resource for Object<GROUP> {
@@ -89,37 +78,43 @@ type Key = (String, String, String);
 /// A kind on which the effect of an Ingress's Middlewares depends.
 trait Input: items::Watched {
     /// The part of an object that matters besides its key.
-    type Summary: Clone + PartialEq;
+    type Summary: PartialEq;
 
-    fn summary(self) -> (Key, Self::Summary);
+    fn key(&self) -> Key;
+
+    fn summary(self) -> Self::Summary;
 }
 
 impl Input for Namespace {
     type Summary = ();
 
-    fn summary(self) -> (Key, ()) {
-        let name = self.metadata.name.unwrap_or_default();
-        ((traefik::namespace_id(&name), String::new(), name), ())
+    fn key(&self) -> Key {
+        let name = self.name_any();
+        (traefik::namespace_id(&name), String::new(), name)
     }
+
+    fn summary(self) {}
 }
 
 impl<const GROUP: usize> Input for Object<GROUP> {
     type Summary = Middleware;
 
-    fn summary(self) -> (Key, Middleware) {
-        let namespace = self.metadata.namespace.unwrap_or_default();
-        let name = self.metadata.name.unwrap_or_default();
-        let middleware = Middleware::of(&namespace, &self.spec);
-        ((traefik::id(&namespace, &name), namespace, name), middleware)
+    fn key(&self) -> Key {
+        let namespace = self.namespace().unwrap_or_default();
+        let name = self.name_any();
+        (traefik::id(&namespace, &name), namespace, name)
+    }
+
+    fn summary(self) -> Middleware {
+        Middleware::of(&self.namespace().unwrap_or_default(), &self.spec)
     }
 }
 
 /// The Middlewares of one API group, or the namespaces.
 struct Watch<K: Input> {
     events: BoxStream<'static, watcher::Result<Event<K>>>,
-    listing: BTreeMap<Key, K::Summary>,
-    /// `None` until the server has listed the objects, or has said that it does not offer them.
-    objects: Option<BTreeMap<Key, K::Summary>>,
+    /// Counts as listed also once the server has said that it does not offer the kind.
+    store: Store<Key, K::Summary>,
     state: State,
     backoff: Backoff,
 }
@@ -140,8 +135,7 @@ impl<K: Input> Watch<K> {
     fn new(client: Client) -> Self {
         Self {
             events: items::watch(Api::all(client), watcher::Config::default()).boxed(),
-            listing: BTreeMap::new(),
-            objects: None,
+            store: Store::new(),
             state: State::Watching,
             backoff: retry::backoff(MAX_RETRY_DELAY),
         }
@@ -150,10 +144,9 @@ impl<K: Input> Watch<K> {
     /// Returns the name and the summary of each object with this id and namespace.
     fn with_id(&self, wanted: &str, scope: &str) -> impl Iterator<Item = (&str, &K::Summary)> {
         let start = (wanted.to_owned(), scope.to_owned(), String::new());
-        let from_start = self.objects.as_ref().map(|objects| objects.range(start..));
-        from_start
-            .into_iter()
-            .flatten()
+        self.store
+            .objects
+            .range(start..)
             .take_while(move |((id, namespace, _), _)| id == wanted && namespace == scope)
             .map(|((_, _, name), summary)| (name.as_str(), summary))
     }
@@ -180,24 +173,10 @@ impl<K: Input> Watch<K> {
 
     /// Applies an event, and returns whether the objects have changed.
     fn apply(&mut self, event: Event<K>) -> bool {
-        match event {
-            Event::Init => self.listing.clear(),
-            Event::InitApply(object) => self.listing.extend([object.summary()]),
-            Event::InitDone => {
-                self.backoff.reset();
-                self.objects = Some(std::mem::take(&mut self.listing));
-                return true;
-            }
-            Event::Apply(object) => {
-                let (key, new) = object.summary();
-                return self.objects.get_or_insert_default().insert(key, new.clone()) != Some(new);
-            }
-            Event::Delete(object) => {
-                let (key, _) = object.summary();
-                return self.objects.get_or_insert_default().remove(&key).is_some();
-            }
+        if matches!(event, Event::InitDone) {
+            self.backoff.reset();
         }
-        false
+        self.store.apply(event, K::key, |object| Some(object.summary()))
     }
 
     /// Plans the next attempt, and returns whether the error is the first answer. Known objects stay: those
@@ -211,9 +190,7 @@ impl<K: Input> Watch<K> {
             self.state = State::NotOffered {
                 since: Instant::now(),
             };
-            let is_first = self.objects.is_none();
-            self.objects.get_or_insert_default();
-            return is_first;
+            return !std::mem::replace(&mut self.store.is_listed, true);
         }
         warn!(%error, kind = %K::kind(&()), group = %K::group(&()), "watch for Middlewares failed; retrying");
         self.state = State::Failed {
@@ -235,9 +212,9 @@ struct Watches {
 impl Watches {
     fn is_loading(&self) -> bool {
         self.deadline.is_some()
-            && (self.current.objects.is_none()
-                || self.earlier.objects.is_none()
-                || self.namespaces.objects.is_none())
+            && !(self.current.store.is_listed
+                && self.earlier.store.is_listed
+                && self.namespaces.store.is_listed)
     }
 }
 
@@ -291,12 +268,13 @@ impl Middlewares {
         } else {
             UNUSED_DELAY
         };
-        let deadline = watches.deadline.filter(|_| watches.is_loading());
+        let deadline = watches.deadline.unwrap_or_else(Instant::now);
+        let is_loading = watches.is_loading();
         tokio::select! {
             () = watches.current.changed(delay) => {}
             () = watches.earlier.changed(delay) => {}
             () = watches.namespaces.changed(delay) => {}
-            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => watches.deadline = None,
+            () = sleep_until(deadline), if is_loading => watches.deadline = None,
         }
     }
 

@@ -134,11 +134,10 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
         .clone();
     crate::challenges::start(&context, &proxy);
     proxy.set_fault_sink(Arc::new(faults::Events(context.node.events.clone())));
-    let publishing = annotation::publish(Arc::clone(&context), LISTENERS, state.status.subscribe());
-    context.tasks.spawn(publishing);
+    annotation::publish(&context, state.status.subscribe(), annotation::json(LISTENERS));
     let controller = Controller {
-        classes: Mirror::new(context.node.client.clone(), class::of),
-        ingresses: Mirror::new(context.node.client.clone(), |ingress| {
+        classes: Mirror::all(context.node.client.clone(), class::of),
+        ingresses: Mirror::all(context.node.client.clone(), |ingress| {
             Arc::new(Source::of(ingress))
         }),
         middlewares: Middlewares::new(context.node.client.clone()),
@@ -195,11 +194,15 @@ struct Controller {
 }
 
 impl Controller {
+    #[tracing::instrument(name = "ingress", skip_all)]
     async fn run(mut self) {
         loop {
-            let warm_up = self
-                .warm_up_deadline
-                .filter(|_| self.listeners.status == Status::default());
+            let is_warming_up = self.listeners.status == Status::default();
+            let warm_up = if is_warming_up {
+                self.warm_up_deadline
+            } else {
+                None
+            };
             let wake = self
                 .listeners
                 .retry
@@ -224,8 +227,7 @@ impl Controller {
     /// Returns when any input has changed. Cancel-safe.
     async fn changed(&mut self) {
         // A cluster that has never had an Ingress needs no watch of the classes.
-        let needs_classes = self.classes.objects.is_some()
-            || self.ingresses.objects.as_ref().is_some_and(|all| !all.is_empty());
+        let needs_classes = self.classes.store.is_listed || !self.ingresses.store.objects.is_empty();
         tokio::select! {
             () = self.classes.changed(), if needs_classes => self.changes.classes = true,
             () = self.ingresses.changed() => self.changes.ingresses = true,
@@ -239,13 +241,11 @@ impl Controller {
     /// Brings the proxy up to date. Returns `None` while an input is missing, and otherwise whether the
     /// problems may have changed.
     fn configure(&mut self) -> Option<bool> {
-        let ingresses = self.ingresses.objects.as_ref()?;
-        let none = class::Classes::new();
-        let classes = match &self.classes.objects {
-            Some(classes) => classes,
-            None if ingresses.is_empty() => &none,
-            None => return None,
-        };
+        let ingresses = self.ingresses.store.listed()?;
+        if !ingresses.is_empty() && !self.classes.store.is_listed {
+            return None;
+        }
+        let classes = &self.classes.store.objects;
         let cluster_domain = &self.context.config.cluster_domain;
         if self.changes.ingresses || self.changes.classes || self.compiler.is_busy() {
             let mut is_served = class::served_filter(classes);
@@ -293,9 +293,10 @@ impl Controller {
         }
         // Large tables take a while, so `block_in_place` moves the tasks for leases and pods to another
         // thread.
-        let translated = match self.shards.is_stale() {
-            true => block_in_place(|| self.shards.translate(inputs)),
-            false => None,
+        let translated = if self.shards.is_stale() {
+            block_in_place(|| self.shards.translate(inputs))
+        } else {
+            None
         };
         let (table, has_new_groups) = translated.unzip();
         // Backends are added before their routes, and removed after them.

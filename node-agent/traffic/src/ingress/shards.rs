@@ -62,9 +62,13 @@ fn divide(ingresses: &[&Arc<Source>]) -> Vec<usize> {
     let mut parents: Vec<_> = (0..=ingresses.len()).collect();
     let mut first_with = HashMap::with_capacity(ingresses.len());
     for (node, ingress) in (1..).zip(ingresses) {
-        let linked = names(ingress).map(|name| match name.is_empty() || name.starts_with('*') {
-            true => 0,
-            false => *first_with.entry(name).or_insert(node),
+        let linked = names(ingress).map(|name| {
+            let is_broad = name.is_empty() || name.starts_with('*');
+            if is_broad {
+                0
+            } else {
+                *first_with.entry(name).or_insert(node)
+            }
         });
         for other in linked.chain(ingress.exceeded.as_ref().map(|_| 0)) {
             let one = root(&mut parents, node);

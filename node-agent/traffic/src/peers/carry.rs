@@ -54,16 +54,14 @@ impl Streams {
     }
 }
 
+#[tracing::instrument(name = "packet stream", skip_all, fields(node = node))]
 async fn carry(context: Arc<Context>, network: Arc<PodNetwork>, node: String) {
     match tunnel::packets_to(&context.node.uplink, &node).await {
         Ok(stream) => {
-            info!(
-                node,
-                "UDP does not get through; relaying packets through the server"
-            );
+            info!("UDP does not get through; relaying packets through the server");
             let ended = network.carry(&node, stream, CarryUntil::Direct).await;
-            info!(node, ?ended, "stopped relaying packets through the server");
+            info!(?ended, "stopped relaying packets through the server");
         }
-        Err(error) => debug!(node, %error, "no stream for packets"),
+        Err(error) => debug!( %error, "no stream for packets"),
     }
 }

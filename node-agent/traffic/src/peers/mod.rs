@@ -68,6 +68,7 @@ struct Listeners {
 
 /// Follows the other nodes forever. `tried` is dropped after the first attempt to configure the peers,
 /// whether or not it succeeds.
+#[tracing::instrument(name = "peers", skip_all)]
 pub(crate) async fn follow(
     context: Arc<Context>,
     network: Arc<PodNetwork>,

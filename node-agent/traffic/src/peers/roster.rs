@@ -1,7 +1,7 @@
 //! Tracks the peer information in Node objects, without any I/O.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     net::{IpAddr, SocketAddr},
 };
 
@@ -12,6 +12,7 @@ use skiff_protocol::names::pki::NODE_KEY;
 
 use super::{RELAY_ENDPOINT, TUNNEL_ENDPOINT, TUNNEL_KEY, key};
 use crate::{
+    mirror::Store,
     ports::notice::{self, KnownNode},
     relay::{RelayPeer, keys::ByNode},
 };
@@ -31,20 +32,14 @@ struct Entry {
 /// The nodes of the cluster as last seen.
 pub(super) struct Roster {
     own: String,
-    nodes: BTreeMap<String, Entry>,
-    /// A list that is not complete yet.
-    listing: BTreeMap<String, Entry>,
+    nodes: Store<String, Entry>,
 }
 
 fn entry(node: &Node) -> Entry {
     let annotation = |name: &str| node.annotations().get(name).cloned();
     let ranges = node.spec.as_ref().and_then(|spec| spec.pod_cidrs.as_ref());
-    let addresses = node
-        .status
-        .iter()
-        .flat_map(|status| status.addresses.iter().flatten());
     let machine = KnownNode {
-        listed: addresses.filter_map(|entry| entry.address.parse().ok()).collect(),
+        listed: notice::listed_addresses(node),
         // A notice that does not parse reserves no port, which is the cautious reading.
         notice: annotation(notice::ANNOTATION)
             .and_then(|text| serde_json::from_str(&text).ok())
@@ -81,51 +76,29 @@ impl Roster {
     pub fn new(own: &str) -> Self {
         Self {
             own: own.to_owned(),
-            nodes: BTreeMap::new(),
-            listing: BTreeMap::new(),
+            nodes: Store::new(),
         }
     }
 
     /// Applies a watch event, and returns whether anything changed.
     pub fn apply(&mut self, event: Event<Node>) -> bool {
-        match event {
-            Event::Init => {
-                self.listing.clear();
-                false
-            }
-            Event::InitApply(node) => {
-                self.listing.insert(node.name_any(), entry(&node));
-                false
-            }
-            Event::InitDone => {
-                let new = std::mem::take(&mut self.listing);
-                let changed = new != self.nodes;
-                self.nodes = new;
-                changed
-            }
-            Event::Apply(node) => {
-                let new = entry(&node);
-                let changed = self.nodes.get(&node.name_any()) != Some(&new);
-                self.nodes.insert(node.name_any(), new);
-                changed
-            }
-            Event::Delete(node) => self.nodes.remove(&node.name_any()).is_some(),
-        }
+        self.nodes.apply(event, Node::name_any, |node| Some(entry(&node)))
     }
 
     /// The number of nodes.
     pub fn size(&self) -> u32 {
-        self.nodes.len().try_into().unwrap_or(u32::MAX)
+        self.nodes.objects.len().try_into().unwrap_or(u32::MAX)
     }
 
     /// The podCIDRs of all nodes, this one too.
     pub fn ranges(&self) -> impl Iterator<Item = DualRange> {
-        self.nodes.values().filter_map(|entry| entry.range)
+        self.nodes.objects.values().filter_map(|entry| entry.range)
     }
 
     /// Returns the names and addresses of all nodes, including this one.
     pub fn names(&self) -> impl Iterator<Item = (&str, &[IpAddr])> {
         self.nodes
+            .objects
             .iter()
             .map(|(name, entry)| (name.as_str(), entry.machine.listed.as_slice()))
     }
@@ -136,12 +109,12 @@ impl Roster {
     }
 
     fn others(&self) -> impl Iterator<Item = (&String, &Entry)> {
-        self.nodes.iter().filter(|(name, _)| **name != self.own)
+        self.nodes.objects.iter().filter(|(name, _)| **name != self.own)
     }
 
     /// Whether this node's object has these annotations.
     pub fn has_own_annotations(&self, annotations: &[(&str, String)]) -> bool {
-        self.nodes.get(&self.own).is_some_and(|entry| {
+        self.nodes.objects.get(&self.own).is_some_and(|entry| {
             annotations.iter().all(|(name, value)| {
                 let has = match *name {
                     NODE_KEY => &entry.node_key,
@@ -164,7 +137,11 @@ impl Roster {
 
     /// Returns the addresses and notices of all nodes.
     pub fn known_nodes(&self) -> Vec<KnownNode> {
-        self.nodes.values().map(|entry| entry.machine.clone()).collect()
+        self.nodes
+            .objects
+            .values()
+            .map(|entry| entry.machine.clone())
+            .collect()
     }
 
     /// Returns the tunnel peers: the other nodes that have published a tunnel endpoint.

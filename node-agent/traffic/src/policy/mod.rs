@@ -3,7 +3,6 @@
 
 #[cfg(test)]
 mod agreement_tests;
-mod cache;
 #[cfg(test)]
 mod dns_tests;
 mod evaluator;
@@ -23,6 +22,7 @@ mod tests;
 
 use std::{
     collections::BTreeMap,
+    convert::identity,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -30,10 +30,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{
-    FutureExt as _,
-    future::{BoxFuture, select_all},
-};
+use futures::{FutureExt as _, future::select_all};
 use k8s_openapi::api::{
     core::v1::{Namespace, Pod},
     networking::v1::{IngressClass, NetworkPolicy},
@@ -43,6 +40,7 @@ use skiff_node_client::{
     readiness::{Obstacle, Readiness},
     retry,
 };
+use skiff_objects::PodFacts as _;
 use skiff_pod_network::PodAddress;
 use skiff_pod_spec::pod::{namespace, uid};
 use skiff_support::chain;
@@ -55,7 +53,6 @@ use tracing::warn;
 
 pub(crate) use self::select::block;
 use self::{
-    cache::WatchCache,
     evaluator::{Evaluator, Stage, Update},
     resolver::Resolver,
     scope::{PeerNeeds, Scope},
@@ -65,6 +62,7 @@ use crate::{
     context::Context,
     events::{Finder, Problem},
     ingress::class,
+    mirror::Mirror,
 };
 
 /// The time after an update within which changes are applied together. The first change after a quiet period
@@ -86,13 +84,13 @@ type ApplyResult = Result<(), Arc<skiff_pod_network::Error>>;
 struct Watches {
     client: Client,
     node: String,
-    policies: WatchCache<NetworkPolicy, NetworkPolicy>,
-    namespaces: Option<WatchCache<Namespace, Namespace>>,
-    pods: BTreeMap<Scope, WatchCache<Pod, PodFacts>>,
+    policies: Mirror<NetworkPolicy, NetworkPolicy>,
+    namespaces: Option<Mirror<Namespace, Namespace>>,
+    pods: BTreeMap<Scope, Mirror<Pod, PodFacts>>,
     resolver: Resolver,
     /// The classes decide for which controllers the proxy stands in. Only a `namespaceSelector` selects
     /// those, so the classes are watched together with the namespaces.
-    classes: Option<WatchCache<IngressClass, class::Summary>>,
+    classes: Option<Mirror<IngressClass, class::Summary>>,
     /// The number of updates that have started a watch since all watches were last listed.
     unsettled: u32,
     /// The time until which all pods and namespaces are watched.
@@ -102,9 +100,8 @@ struct Watches {
 impl Watches {
     fn new(client: Client, node: &str, resolver: Resolver, readiness: Readiness) -> Self {
         let policies = retry::watch_needed(Api::all(client.clone()), Config::default(), readiness);
-        let keep = |policy: &NetworkPolicy| Some(policy.clone());
         Self {
-            policies: WatchCache::of(policies, keep),
+            policies: Mirror::new(policies, Some),
             client,
             node: node.to_owned(),
             namespaces: None,
@@ -117,21 +114,19 @@ impl Watches {
     }
 
     fn are_listed(&self) -> bool {
-        self.policies.is_listed
-            && self.namespaces.iter().all(|cache| cache.is_listed)
-            && self.classes.iter().all(|cache| cache.is_listed)
-            && self.pods.values().all(|cache| cache.is_listed)
+        self.policies.store.is_listed
+            && self.namespaces.iter().all(|cache| cache.store.is_listed)
+            && self.classes.iter().all(|cache| cache.store.is_listed)
+            && self.pods.values().all(|cache| cache.store.is_listed)
     }
 
-    /// Applies the next event of any watch, and returns whether anything changed. Cancel-safe.
-    async fn next(&mut self) -> bool {
-        let mut all: Vec<BoxFuture<'_, bool>> = vec![self.policies.next().boxed()];
-        all.extend(self.namespaces.as_mut().map(|cache| cache.next().boxed()));
-        all.extend(self.classes.as_mut().map(|cache| cache.next().boxed()));
-        for cache in self.pods.values_mut() {
-            all.push(cache.next().boxed());
-        }
-        select_all(all).await.0
+    /// Returns when the objects of any watch have changed. Cancel-safe.
+    async fn changed(&mut self) {
+        let mut all = vec![self.policies.changed().boxed()];
+        all.extend(self.namespaces.as_mut().map(|cache| cache.changed().boxed()));
+        all.extend(self.classes.as_mut().map(|cache| cache.changed().boxed()));
+        all.extend(self.pods.values_mut().map(|cache| cache.changed().boxed()));
+        select_all(all).await;
     }
 
     /// Starts and ends watches as the pods of this node need, and calls `evaluate` with the inputs of their
@@ -143,10 +138,10 @@ impl Watches {
             self.wide_until = Instant::now() + WIDE_PERIOD;
         }
         let is_wide = Instant::now() < self.wide_until;
-        let needs = PeerNeeds::of(self.policies.objects.values(), own);
+        let needs = PeerNeeds::of(self.policies.store.objects.values(), own);
         // The resolver's clients are all local, so its policies need no pods of other nodes.
         let of_resolver = PeerNeeds::of(
-            self.policies.objects.values(),
+            self.policies.store.objects.values(),
             std::slice::from_ref(&self.resolver.pod),
         );
         let needs_namespaces = needs.has_namespace_selectors() || of_resolver.has_namespace_selectors();
@@ -155,23 +150,21 @@ impl Watches {
             self.classes = None;
         } else if self.namespaces.is_none() {
             self.unsettled += 1;
-            let keep = |namespace: &Namespace| Some(namespace.clone());
-            self.namespaces = Some(WatchCache::watch(
-                Api::all(self.client.clone()),
-                Config::default(),
-                keep,
-            ));
-            self.classes = Some(WatchCache::watch(
-                Api::all(self.client.clone()),
-                Config::default(),
-                |one: &IngressClass| Some(class::of(one.clone())),
-            ));
+            self.namespaces = Some(Mirror::all(self.client.clone(), identity));
+            self.classes = Some(Mirror::all(self.client.clone(), class::of));
         }
-        if self.namespaces.as_ref().is_some_and(|cache| !cache.is_listed) {
+        if self
+            .namespaces
+            .as_ref()
+            .is_some_and(|cache| !cache.store.is_listed)
+        {
             return None;
         }
         let none = BTreeMap::new();
-        let namespaces = self.namespaces.as_ref().map_or(&none, |cache| &cache.objects);
+        let namespaces = self
+            .namespaces
+            .as_ref()
+            .map_or(&none, |cache| &cache.store.objects);
         let scopes = if is_wide {
             [Scope::default()].into()
         } else {
@@ -192,16 +185,19 @@ impl Watches {
         let others: Vec<_> = self
             .pods
             .values()
-            .flat_map(|cache| cache.objects.values())
+            .flat_map(|cache| cache.store.objects.values())
             .collect();
         let no_classes = class::Classes::new();
         let inputs = RuleInputs {
-            policies: &self.policies.objects,
+            policies: &self.policies.store.objects,
             own,
             others: &others,
             namespaces,
             resolver: &self.resolver,
-            classes: self.classes.as_ref().map_or(&no_classes, |cache| &cache.objects),
+            classes: self
+                .classes
+                .as_ref()
+                .map_or(&no_classes, |cache| &cache.store.objects),
         };
         Some(evaluate(&inputs))
     }
@@ -209,7 +205,7 @@ impl Watches {
 
 /// Watches the pods of a scope that are not on `node`. They are filtered here, so that the server can share
 /// one watch among nodes.
-fn watch_pods(client: Client, scope: &Scope, node: String) -> WatchCache<Pod, PodFacts> {
+fn watch_pods(client: Client, scope: &Scope, node: String) -> Mirror<Pod, PodFacts> {
     let api = match &scope.namespace {
         Some(namespace) => Api::namespaced(client, namespace),
         None => Api::all(client),
@@ -218,9 +214,11 @@ fn watch_pods(client: Client, scope: &Scope, node: String) -> WatchCache<Pod, Po
         label_selector: Some(scope.labels.clone()).filter(|labels| !labels.is_empty()),
         ..Config::default()
     };
-    WatchCache::watch(api, config, move |pod: &Pod| {
-        let is_own = pod.spec.as_ref()?.node_name.as_ref() == Some(&node);
-        PodFacts::of(pod).filter(|_| !is_own)
+    Mirror::new(retry::watch(api, config), move |pod: Pod| {
+        if pod.node_name() == node {
+            return None;
+        }
+        PodFacts::of(&pod)
     })
 }
 
@@ -337,16 +335,16 @@ async fn follow(
     let mut waiting = Vec::new();
     let mut in_force = None;
     loop {
-        let has_policies = watches.policies.is_listed;
+        let has_policies = watches.policies.store.is_listed;
         if has_policies {
             drop(first_list.take());
         }
-        let is_empty = has_policies && watches.policies.objects.is_empty();
+        let is_empty = has_policies && watches.policies.store.objects.is_empty();
         lacks_policies.store(is_empty, Ordering::Relaxed);
         let changed = tokio::select! {
             // Events that have already arrived go into the same update.
             biased;
-            changed = watches.next() => changed,
+            () = watches.changed() => true,
             Some(event) = pod_events.recv() => match event {
                 PodEvent::Attached(address, answer) => {
                     waiting.push((address, evaluator.note_change(), answer));

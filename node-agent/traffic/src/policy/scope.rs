@@ -109,9 +109,11 @@ impl<'a> PeerNeeds<'a> {
         }
         let widenings: [fn(Scope) -> Scope; 3] = [
             |scope| scope,
-            |scope| Scope {
-                namespace: scope.namespace.filter(|_| scope.labels.is_empty()),
-                ..scope
+            |mut scope| {
+                if !scope.labels.is_empty() {
+                    scope.namespace = None;
+                }
+                scope
             },
             |scope| Scope {
                 labels: String::new(),
@@ -155,8 +157,9 @@ fn query(selector: &LabelSelector) -> String {
     let equal = labels
         .filter(|(_, value)| !value.is_empty())
         .map(|(key, value)| format!("{key}={value}"));
-    let among = selector.match_expressions.iter().flatten().filter_map(|term| {
-        let values = term.values.as_deref().filter(|_| term.operator == "In")?;
+    let terms = selector.match_expressions.iter().flatten();
+    let among = terms.filter(|term| term.operator == "In").filter_map(|term| {
+        let values = term.values.as_deref()?;
         let is_plain = !values.is_empty() && values.iter().all(|value| !value.is_empty());
         is_plain.then(|| format!("{} in ({})", term.key, values.join(",")))
     });

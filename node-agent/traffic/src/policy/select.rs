@@ -20,6 +20,7 @@ use k8s_openapi::{
     apimachinery::pkg::util::intstr::IntOrString,
 };
 use kube::ResourceExt as _;
+use skiff_objects::PodFacts as _;
 use skiff_pod_network::policy::{self, AddressRange, Allow, PodRules, PortRange};
 
 use super::{
@@ -44,23 +45,16 @@ impl PodFacts {
     /// Returns the facts of a pod with the addresses in its status; `None` if it has no address of its own or
     /// has terminated.
     pub fn of(pod: &Pod) -> Option<Self> {
-        let spec = pod.spec.as_ref()?;
-        let status = pod.status.as_ref()?;
-        let ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
-        if ended || spec.host_network == Some(true) {
+        if pod.has_ended() || pod.uses_host_network() {
             return None;
         }
-        let listed = status.pod_ips.iter().flatten().map(|one| &one.ip);
-        let addresses: BTreeSet<IpAddr> = listed
-            .chain(&status.pod_ip)
-            .filter_map(|ip| ip.parse().ok())
-            .collect();
+        let addresses = BTreeSet::from_iter(pod.ips());
         (!addresses.is_empty()).then(|| Self::at(pod, addresses))
     }
 
     /// Returns the facts of a pod with `addresses`, which the API may not have yet.
     pub fn at(pod: &Pod, addresses: impl IntoIterator<Item = IpAddr>) -> Self {
-        let ports = skiff_pod_spec::pod::ports(pod).filter_map(|port| {
+        let ports = pod.pod_ports().filter_map(|port| {
             let number = u16::try_from(port.container_port).ok()?;
             Some((port.name.clone()?, protocol(port.protocol.as_deref())?, number))
         });
@@ -250,17 +244,20 @@ impl<'w> Evaluation<'w> {
         (policy, selected): &Selection<'_>,
         rules: &mut [PodRules],
     ) -> Result<(), OverBudget> {
-        let ingress = policy.ingress.as_ref().filter(|_| restricts(policy, "Ingress"));
-        for rule in ingress.into_iter().flatten() {
-            let peers = self.clients(rule.from.as_deref())?;
-            for &position in selected {
-                let allowed = self.allowed(&peers, rule.ports.as_deref(), Some(own[position]))?;
-                self.budget.keep_rules(&allowed)?;
-                rules[position].ingress.get_or_insert_default().extend(allowed);
+        if restricts(policy, "Ingress") {
+            for rule in policy.ingress.iter().flatten() {
+                let peers = self.clients(rule.from.as_deref())?;
+                for &position in selected {
+                    let allowed = self.allowed(&peers, rule.ports.as_deref(), Some(own[position]))?;
+                    self.budget.keep_rules(&allowed)?;
+                    rules[position].ingress.get_or_insert_default().extend(allowed);
+                }
             }
         }
-        let egress = policy.egress.as_ref().filter(|_| restricts(policy, "Egress"));
-        for rule in egress.into_iter().flatten() {
+        if !restricts(policy, "Egress") {
+            return Ok(());
+        }
+        for rule in policy.egress.iter().flatten() {
             let peers = self.peers(rule.to.as_deref(), &[])?;
             let allowed = self.allowed(&peers, rule.ports.as_deref(), None)?;
             for &position in selected {

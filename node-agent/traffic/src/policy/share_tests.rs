@@ -215,19 +215,22 @@ async fn peers_that_change_faster_than_they_are_listed_stop_restarting_the_watch
     let own = pods("red", 1, 1);
     for number in 0..MAX_UNSETTLED_UPDATES * 3 {
         let ingress = json!([{"from": [{"podSelector": {"matchLabels": {"app": number.to_string()}}}]}]);
-        watches.policies.objects = [policy("red", 0, ingress, json!([]))].into();
-        watches.policies.is_listed = true;
+        watches.policies.store.objects = [policy("red", 0, ingress, json!([]))].into();
+        watches.policies.store.is_listed = true;
         // The lists that were started by then arrive, and no later ones.
         if (MAX_UNSETTLED_UPDATES + 1..MAX_UNSETTLED_UPDATES + 3).contains(&number) {
             watches
                 .namespaces
                 .iter_mut()
-                .for_each(|cache| cache.is_listed = true);
-            watches.pods.values_mut().for_each(|cache| cache.is_listed = true);
+                .for_each(|cache| cache.store.is_listed = true);
+            watches
+                .pods
+                .values_mut()
+                .for_each(|cache| cache.store.is_listed = true);
             watches
                 .classes
                 .iter_mut()
-                .for_each(|cache| cache.is_listed = true);
+                .for_each(|cache| cache.store.is_listed = true);
         }
         let has_rules = watches.rules(&own, |_| ()).is_some();
         assert_eq!(has_rules, number >= MAX_UNSETTLED_UPDATES + 2, "update {number}");

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
+use k8s_openapi::api::core::v1::Node;
 use serde::{Deserialize, Serialize};
 
 /// The annotation of a Node that holds its [`Notice`] as JSON.
@@ -17,6 +18,12 @@ pub(crate) struct Notice {
     pub addresses: Vec<IpAddr>,
     /// The TCP ports that are reserved for a registry, and that no tenant has.
     pub registry_ports: BTreeSet<u16>,
+}
+
+/// Returns the IP addresses of every type in a Node's status.
+pub(crate) fn listed_addresses(node: &Node) -> Vec<IpAddr> {
+    let entries = node.status.iter().flat_map(|status| &status.addresses).flatten();
+    entries.filter_map(|entry| entry.address.parse().ok()).collect()
 }
 
 /// A node as the others see it.

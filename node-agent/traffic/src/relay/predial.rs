@@ -109,10 +109,10 @@ impl ClusterDialer {
             request.client.ip()
         };
         let error = |number| Err(io::Error::from_raw_os_error(number));
-        let proxy = self
-            .network
-            .predialer()
-            .filter(|_| self.may_speak_for(node, client));
+        if !self.may_speak_for(node, client) {
+            return error(libc::EADDRNOTAVAIL);
+        }
+        let proxy = self.network.predialer();
         let (Some(proxy), Some(share)) = (proxy, self.predials.shares.take(seen_as)) else {
             return error(libc::EADDRNOTAVAIL);
         };

@@ -198,6 +198,7 @@ fn plan(wanted: &WantedAddresses, state: &State, me: &str, now: Instant) -> Vec<
     steps
 }
 
+#[tracing::instrument(name = "announcer", skip_all)]
 async fn run(context: Arc<Context>, mut wanted: watch::Receiver<WantedAddresses>, stop: CancellationToken) {
     // The announcer waits until all Services are loaded. With only some, it would give up addresses that its
     // predecessor announced.
@@ -378,10 +379,10 @@ impl Node<'_> {
             spec: Some(LeaseSpec {
                 holder_identity: Some(me.clone()),
                 lease_duration_seconds: i32::try_from(LEASE_DURATION.as_secs()).ok(),
-                acquire_time: before
-                    .acquire_time
-                    .filter(|_| is_mine)
-                    .or_else(|| Some(now.clone())),
+                acquire_time: match before.acquire_time {
+                    Some(time) if is_mine => Some(time),
+                    _ => Some(now.clone()),
+                },
                 lease_transitions: Some(if is_mine { transitions } else { transitions + 1 }),
                 renew_time: Some(now),
                 ..before

@@ -86,18 +86,14 @@ pub(super) struct AppliedState {
 impl AppliedState {
     pub fn new(context: &Arc<Context>, announcer: Announcer) -> Self {
         let notice = watch::Sender::default();
-        context.tasks.spawn(annotation::publish(
-            Arc::clone(context),
-            notice::ANNOTATION,
-            notice.subscribe(),
-        ));
+        annotation::publish(context, notice.subscribe(), annotation::json(notice::ANNOTATION));
         Self {
             notice,
             proxied: BTreeSet::new(),
             lacking: BTreeMap::new(),
             health_ports: HealthPorts::new(context.config.node_port_addresses.clone()),
             announcer,
-            balancers: Balancers::start(Arc::clone(context)),
+            balancers: Balancers::start(context),
         }
     }
 
@@ -235,10 +231,8 @@ impl AppliedState {
                 Ruling::Granted | Ruling::Omitted => None,
             }
         });
-        let opened = self
-            .health_ports
-            .set(name, wanted.filter(|_| refusal.is_none()))
-            .await;
+        let granted = if refusal.is_none() { wanted } else { None };
+        let opened = self.health_ports.set(name, granted).await;
         let (address, error) = refusal.or(opened.err())?;
         let attempt = format!("listen on {address} for health checks of service {name}");
         Some(ListenFailure::new(&attempt, address, &error))

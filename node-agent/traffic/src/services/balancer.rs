@@ -5,28 +5,24 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
     sync::Arc,
-    time::Duration,
 };
 
-use k8s_openapi::api::core::v1::{Node, Service};
-use kube::{
-    Api, ResourceExt as _,
-    api::{Patch, PatchParams},
-};
-use serde_json::json;
+use k8s_openapi::api::core::v1::Service;
 use skiff_protocol::names::load_balancer::{
     LOCAL_ADDRESSES, LOOPBACK_ADDRESS, LOWEST_PORT, MISSING_ADDRESSES, SERVED,
 };
 use tokio::sync::watch;
-use tracing::warn;
 
 use super::{
     convert::{self, NodeLocation},
     machine::Machine,
 };
-use crate::{context::Context, lowest_unprivileged_port};
+use crate::{
+    annotation::{self, Annotations},
+    context::Context,
+    lowest_unprivileged_port,
+};
 
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A machine with more addresses lists none, because every node receives every Node.
 const MAX_LOCAL_ADDRESSES: usize = 128;
 
@@ -50,14 +46,11 @@ pub(super) struct Balancers {
     annotations: watch::Sender<Option<Annotations>>,
 }
 
-/// Annotations by key; `None` for one that must be absent.
-type Annotations = BTreeMap<&'static str, Option<String>>;
-
 impl Balancers {
-    /// Starts the task that writes the annotations; it ends with this value.
-    pub fn start(context: Arc<Context>) -> Self {
+    /// Starts the task that writes the annotations.
+    pub fn start(context: &Arc<Context>) -> Self {
         let (annotations, wanted) = watch::channel(None);
-        context.tasks.spawn(annotate(Arc::clone(&context), wanted));
+        annotation::publish(context, wanted, Annotations::clone);
         Self {
             served: BTreeMap::new(),
             missing: BTreeMap::new(),
@@ -137,34 +130,5 @@ impl Balancers {
         );
         self.annotations
             .send_if_modified(|known| std::mem::replace(known, new) != *known);
-    }
-}
-
-/// Writes the annotations whenever they change or the Node lacks them.
-async fn annotate(context: Arc<Context>, mut wanted: watch::Receiver<Option<Annotations>>) {
-    let api: Api<Node> = Api::all(context.node.client.clone());
-    let mut nodes = context.node.object.subscribe();
-    loop {
-        let node = nodes.borrow_and_update().clone();
-        let annotations = wanted.borrow_and_update().clone();
-        if let Some((node, annotations)) = node.zip(annotations)
-            && annotations
-                .iter()
-                .any(|(key, value)| node.annotations().get(*key) != value.as_ref())
-        {
-            let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
-            if let Err(error) = api
-                .patch(&context.node.name, &PatchParams::default(), &patch)
-                .await
-            {
-                warn!(%error, "failed to publish the load balancers that this node can serve");
-                tokio::time::sleep(RETRY_DELAY).await;
-                continue;
-            }
-        }
-        tokio::select! {
-            changed = wanted.changed() => if changed.is_err() { return },
-            Ok(()) = nodes.changed() => {}
-        }
     }
 }

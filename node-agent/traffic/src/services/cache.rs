@@ -10,6 +10,7 @@ use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 use kube::ResourceExt as _;
 use skiff_netns_proxy::{Fetch, dns::ServiceRecord, hold::Gate};
 use skiff_node_client::endpoints::{Interest, Update};
+use skiff_objects::ServiceFacts as _;
 use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 
 use super::convert::{self, NodeLocation};
@@ -31,10 +32,10 @@ pub(crate) struct ServiceCache {
 impl ServiceCache {
     /// Returns the slices of a Service; none while it is deferred.
     pub fn slices_of(&self, service: &str) -> Vec<&EndpointSlice> {
-        match self.deferred.contains_key(service) {
-            true => Vec::new(),
-            false => self.known_slices_of(service),
+        if self.deferred.contains_key(service) {
+            return Vec::new();
         }
+        self.known_slices_of(service)
     }
 
     /// Returns the slices of [`Self::slices_of`] in a form that outlasts changes of the cache.
@@ -85,11 +86,11 @@ impl ServiceCache {
 
     pub fn record(&self, name: &str) -> Option<ServiceRecord> {
         let service = self.services.get(name)?;
-        let deferred = self.deferred.get(name).filter(|_| convert::is_headless(service));
-        Some(ServiceRecord {
-            fetch: deferred.map(|(fetch, _)| Arc::clone(fetch)),
-            ..convert::record(service, &self.known_slices_of(name))
-        })
+        let mut record = convert::record(service, &self.known_slices_of(name));
+        if service.is_headless() {
+            record.fetch = self.deferred.get(name).map(|(fetch, _)| Arc::clone(fetch));
+        }
+        Some(record)
     }
 
     /// Whether no headless Service is deferred.
@@ -98,7 +99,7 @@ impl ServiceCache {
             .deferred
             .keys()
             .filter_map(|name| self.services.get(name))
-            .any(|service| convert::is_headless(service))
+            .any(|service| service.is_headless())
     }
 
     /// Returns the DNS records of all Services.

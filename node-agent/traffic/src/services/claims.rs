@@ -9,6 +9,7 @@ use std::{
 
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use skiff_netns_proxy::{Backend, Protocol, Proxy};
+use skiff_objects::ServiceFacts as _;
 
 use super::{
     cache::ServiceCache,
@@ -143,12 +144,11 @@ struct Claimant<'a> {
 }
 
 /// Returns the protocols and numbers of a Service's ports that `number` selects.
-fn numbered(
+pub(super) fn numbered(
     service: &Service,
     number: fn(&ServicePort) -> Option<i32>,
 ) -> impl Iterator<Item = (Protocol, u16)> {
-    let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-    ports.filter_map(move |port| {
+    convert::service_ports(service).filter_map(move |port| {
         let number = u16::try_from(number(port)?).ok().filter(|number| *number != 0)?;
         Some((convert::protocol(port.protocol.as_deref())?, number))
     })
@@ -226,7 +226,9 @@ fn assigned(service: &Service, location: &NodeLocation) -> Vec<Claim> {
             .ports
             .as_ref()
     };
-    if let Some(listed) = listed().filter(|_| convert::is_from_pool(service)) {
+    if convert::is_from_pool(service)
+        && let Some(listed) = listed()
+    {
         let granted = listed.iter().filter(|port| port.error.is_none());
         let granted: BTreeSet<_> = granted
             .map(|port| (convert::protocol(Some(&port.protocol)), port.port))
@@ -440,7 +442,7 @@ pub(crate) fn is_exposed_at(service: &Service, to: SocketAddr, place: Place<'_>)
     let mut shown = convert::balancer_addresses(service);
     match place {
         Place::Switch => shown.next().is_some(),
-        Place::ClusterIp => convert::cluster_ips(service).contains(&to.ip()),
+        Place::ClusterIp => service.cluster_ips().contains(&to.ip()),
         // A load balancer that shows one address of a node listens at its others too.
         Place::Nodes(nodes) => {
             shown.any(|ip| ip == to.ip() || nodes.iter().any(|node| node.listed.contains(&ip)))

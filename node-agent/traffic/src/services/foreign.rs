@@ -18,6 +18,7 @@ use std::{
 
 use k8s_openapi::api::core::v1::Service;
 use skiff_netns_proxy::Protocol;
+use skiff_objects::ServiceFacts as _;
 use skiff_pod_network::{HostForward, PodAddress, Redirect};
 use skiff_support::chain;
 use tokio::time::{Instant, sleep_until};
@@ -110,7 +111,7 @@ pub(super) fn frontends<'a>(
 /// Returns up to `limit` frontends of a Service. The API accepts any address in a status, so those that
 /// `externalIPs` may not name are left out here.
 fn of_service(service: &Service, location: &NodeLocation, limit: usize) -> Vec<Frontend> {
-    let cluster_ips = convert::cluster_ips(service);
+    let cluster_ips = service.cluster_ips();
     let clients = convert::client_ranges(service).map(Arc::from);
     let listening = match &location.node_port_addresses[..] {
         [] => &location.host_ips[..],
@@ -129,8 +130,7 @@ fn of_service(service: &Service, location: &NodeLocation, limit: usize) -> Vec<F
             .iter()
             .filter(is_of_family)
             .find(|own| !own.is_loopback());
-        let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-        let of_ports = ports.filter_map(|port| {
+        let of_ports = convert::service_ports(service).filter_map(|port| {
             let node_port = port.node_port.and_then(|number| u16::try_from(number).ok());
             let node_port = host.copied().zip(node_port.filter(|number| *number != 0));
             Some(Frontend {
@@ -148,6 +148,7 @@ fn of_service(service: &Service, location: &NodeLocation, limit: usize) -> Vec<F
 
 /// Keeps the host's forwards up to date. Until the Services and the nodes are known, those of the previous
 /// agent stay.
+#[tracing::instrument(name = "host forwards", skip_all)]
 pub(super) async fn forward(context: Arc<Context>, table: Arc<Table>) {
     let network = context.network().await;
     let mut frontends = table.redirects.frontends.subscribe();

@@ -137,9 +137,10 @@ pub(super) fn everywhere(port: u16) -> SocketAddr {
 
 /// Takes over the predecessor's listener, or binds a new one.
 async fn listen(address: SocketAddr) -> Result<TcpListener, (SocketAddr, io::Error)> {
-    let name = match address.ip().is_unspecified() {
-        true => format!("health/host/{}", address.port()),
-        false => format!("health/host/{address}"),
+    let name = if address.ip().is_unspecified() {
+        format!("health/host/{}", address.port())
+    } else {
+        format!("health/host/{address}")
     };
     let failed = |error| (address, error);
     let listener = match sockets::claim(&name) {

@@ -19,6 +19,7 @@ use std::{
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use skiff_netns_proxy::dns::{Dns, ServiceRecord};
+use skiff_objects::PodFacts as _;
 use skiff_pod_spec::pod;
 use skiff_support::chain;
 use skiff_tasks::offload::{Lane, in_place};
@@ -39,7 +40,7 @@ const DNS_PORTS: [u16; 4] = [DNS_PORT, 10_053, 20_053, 61_053];
 
 /// Whether a pod is on the network of a host that has no route to the cluster.
 pub(crate) fn is_outside(context: &Context, pod: &Pod) -> bool {
-    context.config.rootless && pod::host_network(pod)
+    context.config.rootless && pod.uses_host_network()
 }
 
 /// Gives a rootless `hostNetwork` pod as much cluster access as possible, and emits an event for each limit.
@@ -55,7 +56,7 @@ pub(crate) async fn attach(
         return Ok(());
     }
     let lowest = lowest_port(context);
-    let ports = pod::init_and_main(pod).flat_map(|container| container.ports.iter().flatten());
+    let ports = pod.pod_ports();
     // The advice for the lowest port cures the others too.
     let first = ports
         .filter_map(|port| u16::try_from(port.container_port).ok())
@@ -84,6 +85,7 @@ Err(_) => limited("This hostNetwork pod may not reach cluster IPs or pod IPs unt
 }
 
 /// Attaches the host's stand-in once the network is up, and follows the host's routes.
+#[tracing::instrument(name = "host network", skip_all)]
 async fn keep_attached(context: Arc<Context>) {
     let network = context.network().await;
     loop {

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Service;
+use skiff_objects::ServiceFacts as _;
 use skiff_pod_spec::expand::{MAX_BYTES, link_bytes};
 
 /// Returns the variables for `default/kubernetes` and, if `all` is set, for the Services of the pod's
@@ -43,10 +44,10 @@ pub(crate) fn variables<'a>(
 
 fn add(variables: &mut BTreeMap<String, String>, service: &Service) {
     let Some(spec) = &service.spec else { return };
-    let ip = spec.cluster_ip.as_deref().unwrap_or_default();
+    let ip = service.cluster_ip();
     let ports = spec.ports.as_deref().unwrap_or_default();
     let Some(first) = ports.first() else { return };
-    if ip.is_empty() || ip == "None" {
+    if ip.is_empty() || service.is_headless() {
         return;
     }
     let name = upper(service.metadata.name.as_deref().unwrap_or_default());

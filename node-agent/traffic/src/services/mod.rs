@@ -46,6 +46,7 @@ use skiff_netns_proxy::{
     succession::{self, Loading},
 };
 use skiff_node_client::readiness::Obstacle;
+use skiff_objects::ServiceFacts as _;
 use skiff_pod_network::{AddressChanges, HostAddresses};
 use skiff_pod_spec::pod;
 use skiff_protocol::names::{
@@ -71,6 +72,7 @@ use self::{
 };
 use crate::{
     context::Context,
+    ports::notice,
     sleep::{self, Sleepers},
 };
 
@@ -138,6 +140,7 @@ impl Table {
 
     /// Returns a pod's service links. Waits for the first list of Services. `api` replaces the cluster
     /// address of the API server.
+    #[expect(clippy::disallowed_fields, reason = "it writes the cluster IP")]
     async fn links(&self, pod: &Pod, api: Option<SocketAddr>) -> BTreeMap<String, String> {
         self.listed().await;
         let all = pod
@@ -334,8 +337,10 @@ async fn run(
         if state.cache.services_listed && has_slices {
             drop(first_list.take());
         }
-        let ready = has_slices && state.learn_holders();
-        let Some(outputs) = outputs.borrow_and_update().clone().filter(|_| ready) else {
+        if !has_slices || !state.learn_holders() {
+            continue;
+        }
+        let Some(outputs) = outputs.borrow_and_update().clone() else {
             continue;
         };
         let has_changed = finished.is_some();
@@ -418,14 +423,10 @@ impl ServiceLoop {
 
     /// Records a change of this node's Node.
     fn observe_node(&mut self, node: &Node) {
-        let listed = node
-            .status
-            .iter()
-            .flat_map(|status| status.addresses.iter().flatten());
         self.relocate(NodeLocation {
             zone: node.labels().get(ZONE).cloned(),
             is_excluded: node.labels().contains_key(EXCLUDED),
-            listed: listed.filter_map(|entry| entry.address.parse().ok()).collect(),
+            listed: notice::listed_addresses(node),
             ..self.cache.location.clone()
         });
     }
@@ -454,22 +455,17 @@ impl ServiceLoop {
         if ports.knows_holders() {
             return true;
         }
-        let Some(node) = self
-            .context
-            .node
-            .object
-            .borrow()
-            .clone()
-            .filter(|_| cache.services_listed)
-        else {
-            return false;
+        let node = match self.context.node.object.borrow().clone() {
+            Some(node) if cache.services_listed => node,
+            _ => return false,
         };
-        let has_served = node.annotations().contains_key(SERVED);
-        let services = cache.services.iter().filter(|_| has_served);
-        ports.infer_holders(
-            &node,
-            services.map(|(name, service)| (name.as_str(), claims::presumed(service, &cache.location))),
-        );
+        let mut presumed = Vec::new();
+        if node.annotations().contains_key(SERVED) {
+            for (name, service) in &cache.services {
+                presumed.push((name.as_str(), claims::presumed(service, &cache.location)));
+            }
+        }
+        ports.infer_holders(&node, presumed.into_iter());
         true
     }
 
@@ -488,7 +484,7 @@ impl ServiceLoop {
         for name in &dirty {
             self.queue.push(name);
             let service = self.cache.services.get(name);
-            let addresses = service.map_or(Vec::new(), |service| convert::cluster_ips(service));
+            let addresses = service.map_or(Vec::new(), |service| service.cluster_ips());
             outputs.proxy.assign_addresses(name, addresses);
         }
         if !is_first && !dirty.is_empty() {

@@ -6,13 +6,14 @@ use std::{collections::BTreeSet, time::Duration};
 use ipnet::IpNet;
 use k8s_openapi::api::{core::v1::Service, networking::v1::ServiceCIDR};
 use kube::ResourceExt as _;
+use skiff_objects::ServiceFacts as _;
 use skiff_pod_network::PodNetwork;
 use skiff_protocol::names::service_cidr;
 use skiff_support::chain;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};
 
-use super::{ServiceCache, convert};
+use super::ServiceCache;
 use crate::{context::Context, mirror::Mirror};
 
 /// The longest time for which the first list holds up the changes of Services.
@@ -53,7 +54,8 @@ impl Ranges {
     ) {
         let is_outside = |service: &Service| {
             let first = context.config.service_cidr;
-            convert::cluster_ips(service)
+            service
+                .cluster_ips()
                 .into_iter()
                 .any(|address| !first.contains(address))
         };
@@ -63,7 +65,7 @@ impl Ranges {
             if !has_saved && !changed.any(|service| is_outside(service)) {
                 return;
             }
-            self.mirror = Some(Mirror::new(context.node.client.clone(), accepted_networks));
+            self.mirror = Some(Mirror::all(context.node.client.clone(), accepted_networks));
             if !has_saved {
                 // The wait only spares the first Service an event about its address.
                 let _ = timeout(LIST_TIMEOUT, self.changed()).await;
@@ -72,7 +74,7 @@ impl Ranges {
         if !std::mem::take(&mut self.is_outdated) {
             return;
         }
-        let Some(known) = self.mirror.as_ref().and_then(|mirror| mirror.objects.as_ref()) else {
+        let Some(known) = self.mirror.as_ref().and_then(|mirror| mirror.store.listed()) else {
             return;
         };
         let ranges = Vec::from_iter(BTreeSet::from_iter(known.values().flatten().copied()));

@@ -14,6 +14,7 @@ use std::{
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt as _;
 use parking_lot::Mutex;
+use skiff_objects::ServiceFacts as _;
 use skiff_pod_network::{PodAddress, PodNetwork, Redirect};
 use skiff_support::chain;
 use tokio::sync::{Notify, watch};
@@ -91,6 +92,7 @@ pub(crate) async fn add_pod(
 }
 
 /// Keeps the redirects of all local pods up to date.
+#[tracing::instrument(name = "redirects", skip_all)]
 pub(super) async fn follow(context: Arc<Context>, table: Arc<Table>) {
     let redirects = &table.redirects;
     let mut nodes = context.nodes.subscribe();
@@ -225,18 +227,11 @@ fn of_service<'a>(
     service: &'a Service,
     is_free: &'a impl Fn(IpAddr) -> bool,
 ) -> impl Iterator<Item = Redirect> {
-    let mut cluster_ips = convert::cluster_ips(service);
+    let mut cluster_ips = service.cluster_ips();
     if convert::is_for_another_proxy(service) {
         cluster_ips.clear();
     }
-    let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-    let ports = ports.filter_map(|port| {
-        Some((
-            convert::protocol(port.protocol.as_deref())?,
-            u16::try_from(port.port).ok()?,
-        ))
-    });
-    let ports = Vec::from_iter(ports);
+    let ports = Vec::from_iter(super::claims::numbered(service, |port| Some(port.port)));
     let pairs = convert::external_ips(service)
         .filter(|ip| is_free(*ip))
         .filter_map(move |from| {

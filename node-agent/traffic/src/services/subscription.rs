@@ -10,10 +10,11 @@ use std::{
     },
 };
 
-use k8s_openapi::api::core::v1::ServicePort;
+use k8s_openapi::api::core::v1::{Service, ServicePort};
 use parking_lot::Mutex;
 use skiff_ingress::{BackendGroup, BackendProtocol, GroupService};
 use skiff_netns_proxy::{Protocol, Proxy};
+use skiff_objects::ServiceFacts as _;
 use tokio::sync::{Notify, watch};
 
 use super::{ServiceCache, convert};
@@ -122,13 +123,13 @@ impl Subscription {
 }
 
 pub(super) fn resolve(cache: &ServiceCache, name: &str, has_udp: bool, proxy: &Proxy) -> ResolvedService {
-    let Some(spec) = cache.services.get(name).and_then(|service| service.spec.as_ref()) else {
+    let Some(service @ Service { spec: Some(spec), .. }) = cache.services.get(name).map(Arc::as_ref) else {
         return ResolvedService::Missing;
     };
-    if let Some(annotation) = crate::access::access_rule(&cache.services[name].metadata) {
+    if let Some(annotation) = crate::access::access_rule(&service.metadata) {
         return ResolvedService::Restricted(annotation);
     }
-    if spec.type_.as_deref() == Some("ExternalName") {
+    if service.is_external_name() {
         let host = spec.external_name.clone().unwrap_or_default();
         return ResolvedService::ExternalName(host, spec.ports.clone().unwrap_or_default());
     }
@@ -143,7 +144,7 @@ pub(super) fn resolve(cache: &ServiceCache, name: &str, has_udp: bool, proxy: &P
         convert::protocol(port.protocol.as_deref())
             .is_some_and(|protocol| has_udp || protocol == Protocol::Tcp)
     });
-    let monitors = crate::sleep::settings(&cache.services[name]).map(|settings| Arc::new(settings.monitors));
+    let monitors = crate::sleep::settings(service).map(|settings| Arc::new(settings.monitors));
     let gate = proxy.gate(name);
     let with_group = ports.map(|(position, port)| {
         let group = BackendGroup {

@@ -37,6 +37,7 @@ const DENIAL_PAUSE: Duration = Duration::from_millis(1);
 type Key = (String, u16);
 
 /// Posts the proxy's demands until cancelled.
+#[tracing::instrument(name = "wake requests", skip_all)]
 pub(crate) async fn run(proxy: Arc<Proxy>, client: Client) {
     let permits = Limiter::new(Limits::new(MAX_REQUESTS));
     // A port has an entry in `waiting` for as long as it has a round in progress.

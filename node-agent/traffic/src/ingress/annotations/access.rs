@@ -172,11 +172,10 @@ fn url(text: &str) -> Result<(AuthServer, Option<AuthHost>, Template), Invalid> 
         "https" => 443,
         _ => return Err(invalid()),
     };
-    let parsed: Authority = authority
-        .parse()
-        .ok()
-        .filter(|_| !authority.contains(['$', '@']))
-        .ok_or_else(invalid)?;
+    if authority.contains(['$', '@']) {
+        return Err(invalid());
+    }
+    let parsed: Authority = authority.parse().map_err(|_| invalid())?;
     let port = parsed
         .port_u16()
         .or((parsed.host() == authority).then_some(default_port))

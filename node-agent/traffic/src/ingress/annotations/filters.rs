@@ -71,9 +71,11 @@ fn corrected_redirects(reader: &mut Reader<'_>) -> Option<Filter> {
 /// Reads the CORS settings. The defaults are generous, so an invalid value allows nothing instead of the
 /// default.
 fn cors(reader: &mut Reader<'_>) -> Cors {
-    let mut names = |name, default: Option<&'static str>| match reader.has(name) {
-        true => reader.get(name, |value| header_value(&value.replace(['\r', '\n'], " "))),
-        false => default.map(HeaderValue::from_static),
+    let mut names = |name, default: Option<&'static str>| {
+        if !reader.has(name) {
+            return default.map(HeaderValue::from_static);
+        }
+        reader.get(name, |value| header_value(&value.replace(['\r', '\n'], " ")))
     };
     Cors {
         methods: names("cors-allow-methods", Some(CORS_METHODS)),

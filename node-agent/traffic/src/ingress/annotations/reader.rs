@@ -157,8 +157,8 @@ pub(super) fn cookie_name(value: &str) -> Result<String, Invalid> {
 }
 
 pub(super) fn header_value(value: &str) -> Result<HeaderValue, Invalid> {
-    let value = HeaderValue::from_bytes(value.as_bytes())
-        .ok()
-        .filter(|_| !value.contains('$'));
-    value.ok_or(Invalid::Expected("one line without variables"))
+    match HeaderValue::from_bytes(value.as_bytes()) {
+        Ok(header) if !value.contains('$') => Ok(header),
+        _ => Err(Invalid::Expected("one line without variables")),
+    }
 }

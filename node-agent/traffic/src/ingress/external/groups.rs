@@ -136,7 +136,11 @@ impl ExternalGroups {
                 .filter(|entry| entry.name == *name && entry.is_excess == is_excess);
             let entry = kept.unwrap_or_else(|| Entry {
                 name: name.clone(),
-                service: service_of(&name.host, &name.namespace, &self.cluster_domain).filter(|_| !is_excess),
+                service: if is_excess {
+                    None
+                } else {
+                    service_of(&name.host, &name.namespace, &self.cluster_domain)
+                },
                 is_excess,
                 lookup: None,
                 judged: None,

@@ -87,7 +87,7 @@ impl Watches {
         let mut address_checks = interval(ADDRESS_INTERVAL);
         address_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
-            policies: Mirror::new(context.node.client.clone(), |policy| {
+            policies: Mirror::all(context.node.client.clone(), |policy| {
                 Policy::of(policy).map(Arc::new)
             }),
             nodes: context.nodes.subscribe(),
@@ -100,7 +100,7 @@ impl Watches {
     /// Returns the restrictions, or `None` while a part of them is unknown.
     fn restrictions(&self, context: &Context) -> Option<Restrictions> {
         let mut egress = HashMap::<_, Egress>::new();
-        for policy in self.policies.objects.as_ref()?.values().flatten() {
+        for policy in self.policies.store.listed()?.values().flatten() {
             egress.entry(policy.namespace.clone()).or_default().add(policy);
         }
         let mut hosts = machine_addresses(self.nodes.borrow().as_ref()?);

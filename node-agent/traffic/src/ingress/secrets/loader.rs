@@ -63,6 +63,7 @@ struct Loader {
 }
 
 /// Keeps `loaded` current until the sender of `wanted` is dropped.
+#[tracing::instrument(name = "ingress secrets", skip_all)]
 pub(super) async fn run(
     client: Client,
     mut wanted: watch::Receiver<BTreeSet<String>>,

@@ -50,9 +50,12 @@ fn the_cost_of_a_generated_ingress_covers_the_texts_of_its_routes() {
                 json!(long(if name.ends_with("name") { "" } else { "/" }));
         }
         let path = long("/");
-        let rules = (0..random.random_range(1..20)).map(|number| match random.random() {
-            true => site(&format!("h{number}.test"), &path)["rules"][0].clone(),
-            false => json!({"host": format!("h{number}.test")}),
+        let rules = (0..random.random_range(1..20)).map(|number| {
+            if random.random() {
+                site(&format!("h{number}.test"), &path)["rules"][0].clone()
+            } else {
+                json!({"host": format!("h{number}.test")})
+            }
         });
         let spec = json!({"rules": rules.collect::<Vec<_>>(), "defaultBackend": backend("web", json!(80))});
         let source = annotated("a/site", 2020, annotations, spec);

@@ -45,9 +45,10 @@ fn a_late_claim_gets_only_requests_that_the_first_namespace_does_not_route() {
         let first = ingress("b/site", 2020, site(held.0, held.1));
         let plan = plan(&[intruder(claimed.0, claimed.1), first], &[]);
         let owners: Vec<&str> = plan.table.routes.iter().map(|route| &*route.owner).collect();
-        let (routes, events): (&[&str], &[&str]) = match is_served {
-            true => (&["b/site", "a/old"], &[]),
-            false => (&["b/site"], &["a/old RouteConflict"]),
+        let (routes, events): (&[&str], &[&str]) = if is_served {
+            (&["b/site", "a/old"], &[])
+        } else {
+            (&["b/site"], &["a/old RouteConflict"])
         };
         assert_eq!(owners, routes, "{held:?} {claimed:?}");
         assert_eq!(problems(&plan), events, "{held:?} {claimed:?}");

@@ -24,7 +24,11 @@ fn start() -> (Middlewares, Arc<Mutex<Server>>) {
         let mut server = shared.lock();
         let uri = request.uri().to_string();
         server.requests += 1;
-        let items = server.items.as_ref().filter(|_| uri.contains("containo.us"));
+        let items = if uri.contains("containo.us") {
+            server.items.as_ref()
+        } else {
+            None
+        };
         let namespaces = json!(["a", "b", "b-c"].map(|name| json!({"metadata": {"name": name}})));
         let items = items.or(uri.starts_with("/api/v1/namespaces").then_some(&namespaces));
         let (status, body) = match items {

@@ -159,7 +159,10 @@ impl<'a> Translator<'a> {
                 };
                 let index = || PortIndex::of(ports.iter());
                 let listed = find(self.ports.entry(key).or_insert_with(index)).map(Cow::Borrowed);
-                listed.or(wanted.number.filter(|_| wanted_name.is_none()).map(unlisted))
+                match wanted_name {
+                    Some(_) => listed,
+                    None => listed.or(wanted.number.map(unlisted)),
+                }
             }
             ResolvedService::Missing => {
                 let message = format!("Service {name:?} does not exist");

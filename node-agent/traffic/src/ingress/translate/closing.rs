@@ -42,9 +42,10 @@ impl<'a> Translator<'a> {
             let condition = Condition::from(PathMatch::Prefix(prefix.to_owned()));
             // A name that the namespace does not own may be another's by a wildcard.
             let may_add = host == Host::Any || self.owners.is_owner(ingress, &host);
-            let broader = table
-                .broader(ingress, &host, &condition.path)
-                .or_else(|| table.default_backend(ingress, &Host::Any).filter(|_| may_add));
+            let mut broader = table.broader(ingress, &host, &condition.path);
+            if broader.is_none() && may_add {
+                broader = table.default_backend(ingress, &Host::Any);
+            }
             if broader.is_none_or(|index| table.routes[index].ingress.uid == ingress.uid) {
                 continue;
             }
@@ -111,11 +112,8 @@ impl<'a> Translator<'a> {
             return;
         }
         for route in &mut table.routes {
-            let owner = self.owners.get(&route.host).filter(|_| route.host != Host::Any);
-            let mut closers = owner
-                .map(|owner| owner.ingress)
-                .into_iter()
-                .chain([route.ingress]);
+            let owner = self.owners.route_owner(&route.host);
+            let mut closers = owner.into_iter().chain([route.ingress]);
             let cause =
                 closers.find_map(|closer| by_host.get(&(route.host.clone(), closer.namespace.as_str())));
             let of_service = || {

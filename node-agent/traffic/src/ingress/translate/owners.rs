@@ -65,23 +65,31 @@ impl<'a> Owners<'a> {
         self.get(host).or_else(|| self.get(&wildcard_of(host)?))
     }
 
+    /// Returns the Ingress that owns the routes of a host. Routes without a host belong to no namespace.
+    pub fn route_owner(&self, host: &Host) -> Option<&'a Source> {
+        if *host == Host::Any {
+            return None;
+        }
+        Some(self.get(host)?.ingress)
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (&Host, Standing<'a>)> {
         self.hosts.iter().map(|(host, standing)| (host, *standing))
     }
 
-    /// Whether the routes of a host belong to the namespace of `ingress`. Routes without a host belong to no
-    /// namespace.
+    /// Whether the routes of a host belong to the namespace of `ingress`.
     pub fn is_owner(&self, ingress: &Source, host: &Host) -> bool {
-        *host != Host::Any
-            && self
-                .get(host)
-                .is_some_and(|owner| owner.ingress.namespace == ingress.namespace)
+        self.route_owner(host)
+            .is_some_and(|owner| owner.namespace == ingress.namespace)
     }
 
     /// Returns the owner that serves `host` by a wildcard or by rules without a host, which a route of
     /// `guest` would hide.
     pub fn hidden_by(&self, guest: Standing<'_>, host: &Host) -> Option<&'a Source> {
-        let owner = self.get_or_wildcard(host).filter(|_| *host != Host::Any)?.ingress;
+        if *host == Host::Any {
+            return None;
+        }
+        let owner = self.get_or_wildcard(host)?.ingress;
         let mut broader = wildcard_of(host).into_iter().chain([Host::Any]);
         let is_hidden = guest.yields_to(owner) && broader.any(|host| self.has_routes(owner, host));
         (is_hidden || self.get(host).is_none()).then_some(owner)

@@ -38,12 +38,12 @@ impl<'a> Translator<'a> {
             let condition = self.condition(&route);
             let is_literal = condition.as_ref().is_none_or(|condition| condition.is_literal);
             if is_literal && ingress.restriction.is_some() && ingress.settings.canary.is_none() {
-                let is_prefix = matches!(route.path, PathMatch::Prefix(_));
-                let prefix = route
-                    .text
-                    .filter(|_| is_prefix || condition.is_none())
-                    .and_then(pattern_prefix);
-                if let Some(prefix) = prefix.or(route.text.filter(|_| condition.is_none())) {
+                let prefix = match (route.text, &route.path) {
+                    (Some(text), _) if condition.is_none() => pattern_prefix(text).or(Some(text)),
+                    (Some(text), PathMatch::Prefix(_)) => pattern_prefix(text),
+                    _ => None,
+                };
+                if let Some(prefix) = prefix {
                     uncovered.push((ingress, route.host.clone(), prefix, rank));
                 }
             }
@@ -122,12 +122,12 @@ impl<'a> Translator<'a> {
                 return None;
             }
         };
-        let owner = self.owners.get(&route.host).filter(|_| route.host != Host::Any);
+        let owner = self.owners.route_owner(&route.host);
         Some(Condition {
             path: PathMatch::Prefix(prefix.to_owned()),
             pattern: Some(pattern),
             is_literal: syntax == Syntax::Literal,
-            is_confined: !owner.is_some_and(|owner| owner.ingress.shares_with(ingress)),
+            is_confined: !owner.is_some_and(|owner| owner.shares_with(ingress)),
         })
     }
 
@@ -161,10 +161,8 @@ impl<'a> Translator<'a> {
             return Some(conflict);
         }
         // The route may take requests from a broader one, and from an owner that shares the host.
-        let owner = self.owners.get(host).filter(|_| *host != Host::Any);
-        let sharing = owner
-            .map(|owner| owner.ingress)
-            .filter(|owner| owner.shares_with(ingress));
+        let owner = self.owners.route_owner(host);
+        let sharing = owner.filter(|owner| owner.shares_with(ingress));
         for senior in broader.into_iter().chain(sharing) {
             table.join(host, ingress, senior);
         }

@@ -230,7 +230,11 @@ impl<'a> Translator<'a> {
             Some(roots) => roots,
         };
         Ok(Some(BackendTls::new(BackendTlsOptions {
-            server_name: backend.name.clone().filter(|_| backend.sends_name),
+            server_name: if backend.sends_name {
+                backend.name.clone()
+            } else {
+                None
+            },
             subject_names: backend.name.iter().cloned().map(SubjectName::Dns).collect(),
             identity: secret.and_then(|secret| secret.identity.clone()),
             roots,

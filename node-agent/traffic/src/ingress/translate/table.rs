@@ -201,14 +201,15 @@ impl<'a> Table<'a> {
     /// Returns the index of the prefix, pattern or default backend of `host` that may now get the requests
     /// for `path`.
     pub fn broader(&self, asking: &'a Source, host: &Host, path: &PathMatch) -> Option<usize> {
+        if *path == PathMatch::Default {
+            return self.default_backend(asking, host);
+        }
         let bytes = path.canonical().0;
         let hashes = self.prefix_hashes(host, self.scope(host, asking), &bytes);
         let longest = hashes
             .filter_map(|hash| self.by_prefix.get(&hash).copied())
             .last();
-        longest
-            .filter(|_| *path != PathMatch::Default)
-            .or_else(|| self.default_backend(asking, host))
+        longest.or_else(|| self.default_backend(asking, host))
     }
 
     fn prefix_hashes(&self, host: &Host, scope: &str, path: &[u8]) -> impl Iterator<Item = u64> {

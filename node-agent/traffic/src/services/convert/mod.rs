@@ -23,6 +23,7 @@ use std::{
 
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 use skiff_netns_proxy::{self as proxy, Backend, Port, Protocol};
+use skiff_objects::ServiceFacts as _;
 
 pub use self::spec::client_ranges;
 pub(crate) use self::{
@@ -30,9 +31,9 @@ pub(crate) use self::{
     location::NodeLocation,
     record::record,
     spec::{
-        assigned_addresses, balancer_addresses, cluster_ips, external_ips, has_external_addresses,
-        has_unserved_ports, is_for_another_proxy, is_for_gateway, is_foreign, is_from_pool, is_headless,
-        is_shown_here, protocol, reduce_to_node_ports, wants_node_addresses, without_repeats,
+        assigned_addresses, balancer_addresses, external_ips, has_external_addresses, has_unserved_ports,
+        is_for_another_proxy, is_for_gateway, is_foreign, is_from_pool, is_shown_here, protocol,
+        reduce_to_node_ports, service_ports, wants_node_addresses, without_repeats,
     },
 };
 use self::{
@@ -103,14 +104,11 @@ pub(crate) fn service(
     slices: &[&EndpointSlice],
     location: &NodeLocation,
 ) -> ProxiedService {
-    let Some(spec) = service.spec.as_ref().filter(|_| !is_for_another_proxy(service)) else {
+    if is_for_another_proxy(service) || service.is_external_name() {
         return ProxiedService::default();
-    };
-    let addresses = cluster_ips(service);
-    let Some(first) = addresses
-        .first()
-        .filter(|_| spec.type_.as_deref() != Some("ExternalName"))
-    else {
+    }
+    let addresses = service.cluster_ips();
+    let (Some(spec), Some(first)) = (&service.spec, addresses.first()) else {
         return ProxiedService::default();
     };
     let (addresses, second): (Vec<IpAddr>, Vec<IpAddr>) = addresses
@@ -188,27 +186,28 @@ pub(crate) fn service(
     } else {
         NodePorts::Omitted
     };
-    let inside = proxy::Service {
-        name: name.to_owned(),
-        addresses,
-        ports: ports(*first, reach(inside_local), inside_node_ports),
+    let part = |suffix: &str, ports| proxy::Service {
+        name: format!("{name}{suffix}"),
+        addresses: Vec::new(),
+        ports,
         affinity,
-        host_addresses: location.node_port_addresses.clone(),
-        external: if together { external.clone() } else { Vec::new() },
+        host_addresses: Vec::new(),
+        external: Vec::new(),
         clients: None,
     };
-    let mut services = vec![inside];
+    let mut services = vec![proxy::Service {
+        addresses,
+        host_addresses: location.node_port_addresses.clone(),
+        external: if together { external.clone() } else { Vec::new() },
+        ..part("", ports(*first, reach(inside_local), inside_node_ports))
+    }];
     let has_outside =
         !external.is_empty() || spec.ports.iter().flatten().any(|port| port.node_port.is_some());
     if !together && has_outside {
         services.push(proxy::Service {
-            name: format!("{name}{EXTERNAL_SUFFIX}"),
-            addresses: Vec::new(),
-            ports: ports(*first, outside, NodePorts::Included),
-            affinity,
             host_addresses: location.node_port_addresses.clone(),
             external,
-            clients: None,
+            ..part(EXTERNAL_SUFFIX, ports(*first, outside, NodePorts::Included))
         });
     }
     let has_node_addresses = wants_node_addresses(service, location) && !listeners.is_empty();
@@ -217,24 +216,16 @@ pub(crate) fn service(
         .filter(|ip| has_node_addresses && !listeners.contains(ip))
     {
         services.push(proxy::Service {
-            name: format!("{name}{LOCALHOST_SUFFIX}"),
-            addresses: Vec::new(),
-            ports: ports(*first, outside, NodePorts::Omitted),
-            affinity,
-            host_addresses: Vec::new(),
             external: vec![localhost],
             clients: clients.clone(),
+            ..part(LOCALHOST_SUFFIX, ports(*first, outside, NodePorts::Omitted))
         });
     }
     if !balanced.is_empty() {
         services.push(proxy::Service {
-            name: format!("{name}{LOAD_BALANCER_SUFFIX}"),
-            addresses: Vec::new(),
-            ports: ports(*first, outside, NodePorts::Omitted),
-            affinity,
-            host_addresses: Vec::new(),
             external: balanced,
             clients,
+            ..part(LOAD_BALANCER_SUFFIX, ports(*first, outside, NodePorts::Omitted))
         });
     }
     if let Some(one) = second.first() {
@@ -247,13 +238,8 @@ pub(crate) fn service(
             }
         }
         services.push(proxy::Service {
-            name: format!("{name}{SECOND_FAMILY_SUFFIX}"),
-            ports,
             addresses: second,
-            affinity,
-            host_addresses: Vec::new(),
-            external: Vec::new(),
-            clients: None,
+            ..part(SECOND_FAMILY_SUFFIX, ports)
         });
     }
     for one in &mut services {
@@ -303,23 +289,24 @@ fn is_served_by_host(port: &Port, location: &NodeLocation) -> bool {
 /// server published the address that the machine had at its start, which may have changed since, or be gone
 /// without a network.
 fn own_server(name: &str, slices: &[&EndpointSlice], location: &NodeLocation) -> Option<SocketAddr> {
-    let server = location.server.filter(|_| name == super::API_SERVICE)?;
+    if name != super::API_SERVICE {
+        return None;
+    }
+    let server = location.server?;
     let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
     let published: Vec<IpAddr> = endpoints
         .flat_map(|endpoint| &endpoint.addresses)
         .filter_map(|address| address.parse().ok())
         .collect();
     let [published] = published[..] else { return None };
-    let is_current = location.machine.has(published);
-    let address = if is_current {
-        Some(published)
-    } else {
-        location.address()
-    };
     // Policies match the machine by its address. A server that listens only on loopback has published a
     // loopback address.
-    let address = address.filter(|_| !published.is_loopback());
-    Some(address.map_or(server, |ip| SocketAddr::new(ip, server.port())))
+    let address = match location.address() {
+        _ if published.is_loopback() => server.ip(),
+        _ if location.machine.has(published) => published,
+        own => own.unwrap_or(server.ip()),
+    };
+    Some(SocketAddr::new(address, server.port()))
 }
 
 /// Returns the Service's pool address if this node is eligible to announce it, which needs endpoints for its

@@ -4,6 +4,7 @@ use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 use skiff_netns_proxy::dns::{self, NamedPort, ServiceRecord};
+use skiff_objects::ServiceFacts as _;
 
 use super::spec::{cluster_ips, protocol};
 
@@ -12,13 +13,13 @@ pub(crate) fn record(service: &Service, slices: &[&EndpointSlice]) -> ServiceRec
     let Some(spec) = &service.spec else {
         return ServiceRecord::default();
     };
-    if spec.type_.as_deref() == Some("ExternalName") {
+    if service.is_external_name() {
         return ServiceRecord {
             external_name: spec.external_name.clone(),
             ..ServiceRecord::default()
         };
     }
-    let addresses = cluster_ips(service);
+    let addresses = service.cluster_ips();
     let headless = addresses.is_empty();
     let unready = spec.publish_not_ready_addresses.unwrap_or(false);
     let named = |name: &Option<String>, kind: &Option<String>, port: i32| -> Option<NamedPort> {

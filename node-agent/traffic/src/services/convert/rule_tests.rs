@@ -10,7 +10,7 @@ use crate::services::machine::Machine;
 
 /// Sets the fields of `changes` in `object`, and merges objects.
 fn merged(mut object: Value, changes: &Value) -> Value {
-    let Some(fields) = changes.as_object().filter(|_| object.is_object()) else {
+    let (Value::Object(_), Value::Object(fields)) = (&object, changes) else {
         return changes.clone();
     };
     for (name, change) in fields {

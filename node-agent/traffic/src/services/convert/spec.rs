@@ -3,9 +3,10 @@
 use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use ipnet::IpNet;
-use k8s_openapi::api::core::v1::{Service, ServiceSpec};
+use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use kube::ResourceExt as _;
 use skiff_netns_proxy::Protocol;
+use skiff_objects::ServiceFacts as _;
 use skiff_protocol::names::{
     load_balancer::{FROM_POOL, SOURCE_RANGES},
     service::is_unproxied,
@@ -65,13 +66,19 @@ pub(super) fn source_ranges(
 
 /// Turns a load balancer into a Service of the type NodePort, which is all that a node sees of it if another
 /// process serves its addresses.
+#[expect(clippy::disallowed_fields, reason = "it writes the type")]
 pub(crate) fn reduce_to_node_ports(service: &mut Service) {
-    if let Some(spec) = &mut service.spec
-        && spec.type_.as_deref() == Some("LoadBalancer")
+    if service.is_load_balancer()
+        && let Some(spec) = &mut service.spec
     {
         spec.type_ = Some("NodePort".into());
         service.status = None;
     }
+}
+
+/// Returns the entries of `ports`.
+pub(crate) fn service_ports(service: &Service) -> impl Iterator<Item = &ServicePort> {
+    service.spec.iter().flat_map(|spec| &spec.ports).flatten()
 }
 
 /// Returns the entries of `externalIPs`.
@@ -139,8 +146,7 @@ pub(crate) fn balancer_addresses(service: &Service) -> impl Iterator<Item = IpAd
 
 /// Whether the controller may give this Service the addresses of nodes.
 pub(crate) fn wants_node_addresses(service: &Service, location: &NodeLocation) -> bool {
-    let kind = service.spec.as_ref().and_then(|spec| spec.type_.as_deref());
-    let is_ours = kind == Some("LoadBalancer") && !is_foreign(service, location);
+    let is_ours = service.is_load_balancer() && !is_foreign(service, location);
     // With a pool, a Service that has been refused an address gets none of the nodes either.
     is_ours && !is_for_gateway(service) && pool_condition(service).is_none()
 }
@@ -174,10 +180,8 @@ pub(crate) fn is_for_another_proxy(service: &Service) -> bool {
 
 /// Whether a Service has ports of an unsupported protocol (SCTP).
 pub(crate) fn has_unserved_ports(service: &Service) -> bool {
-    let spec = service.spec.iter();
-    let mut ports = spec.flat_map(|spec| spec.ports.iter().flatten());
-    let is_proxied = !is_for_another_proxy(service) && !cluster_ips(service).is_empty();
-    is_proxied && ports.any(|port| protocol(port.protocol.as_deref()).is_none())
+    let is_proxied = !is_for_another_proxy(service) && !service.cluster_ips().is_empty();
+    is_proxied && service_ports(service).any(|port| protocol(port.protocol.as_deref()).is_none())
 }
 
 /// Returns the timeout of a Service's `ClientIP` session affinity, if it has that.
@@ -196,20 +200,4 @@ pub(crate) fn protocol(text: Option<&str>) -> Option<Protocol> {
         "UDP" => Some(Protocol::Udp),
         _ => None,
     }
-}
-
-/// Whether a Service's name resolves to its endpoints.
-pub(crate) fn is_headless(service: &Service) -> bool {
-    service
-        .spec
-        .as_ref()
-        .is_some_and(|spec| spec.cluster_ip.as_deref() == Some("None"))
-}
-
-pub(crate) fn cluster_ips(service: &Service) -> Vec<IpAddr> {
-    let Some(spec) = &service.spec else {
-        return Vec::new();
-    };
-    let listed = spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip);
-    without_repeats(listed.filter_map(|ip| ip.parse().ok()))
 }

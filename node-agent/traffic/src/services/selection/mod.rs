@@ -16,6 +16,7 @@ use futures::{StreamExt as _, stream::BoxStream};
 use k8s_openapi::api::core::v1::Service;
 use skiff_netns_proxy::{Fetch, Proxy, dns::AddressFetcher};
 use skiff_node_client::endpoints::{self, Interest, LARGE_CLUSTER, Update};
+use skiff_objects::ServiceFacts as _;
 use skiff_protocol::endpoints::node_key;
 use tokio::sync::watch;
 use tracing::info;
@@ -90,8 +91,9 @@ impl Selection {
     /// Updates the selection for the `dirty` Services and for clients' requests, and marks the newly selected
     /// ones as dirty.
     pub fn select(&mut self, cache: &ServiceCache, dirty: &mut BTreeSet<String>, needs_all_names: bool) {
-        let Some(is_large) = self.is_large.filter(|_| cache.services_listed) else {
-            return;
+        let is_large = match self.is_large {
+            Some(is_large) if cache.services_listed => is_large,
+            _ => return,
         };
         let is_first = !self.has_selected;
         self.has_selected = true;
@@ -118,7 +120,7 @@ impl Selection {
         needed.extend(dirty.iter().filter(|name| is(name, is_always_needed)).cloned());
         if needs_all_names || self.requests.addresses.lock().len() == requests::MAX_ADDRESSES {
             let candidates = cache.deferred.keys().chain(&*dirty);
-            needed.extend(candidates.filter(|name| is(name, convert::is_headless)).cloned());
+            needed.extend(candidates.filter(|name| is(name, Service::is_headless)).cloned());
         }
         for subscription in [&self.table.subscription, &self.table.gateway_subscription] {
             let routed = subscription.wanted.lock();
@@ -132,7 +134,7 @@ impl Selection {
             // A UDP route has no gate, and a draining agent passes requests on by the cluster address.
             let cannot_wait = |name: &&String| {
                 subscription.has_udp && is(name, has_udp)
-                    || is(name, convert::is_headless)
+                    || is(name, Service::is_headless)
                     || is(name, convert::is_for_another_proxy)
             };
             needed.extend(routed.iter().filter(cannot_wait).cloned());
@@ -237,15 +239,12 @@ impl Selection {
 
 /// Whether every node needs a Service's endpoints before any client comes.
 fn is_always_needed(service: &Service) -> bool {
-    let Some(spec) = service
-        .spec
-        .as_ref()
-        .filter(|spec| spec.type_.as_deref() != Some("ExternalName"))
-    else {
-        return false;
+    let spec = match &service.spec {
+        Some(spec) if !service.is_external_name() => spec,
+        _ => return false,
     };
     // The endpoints of an exposed Service decide which nodes bind, announce and report healthy.
-    spec.type_.as_deref() == Some("LoadBalancer")
+    service.is_load_balancer()
         || convert::has_external_addresses(service)
         // Every node must acknowledge the withdrawal of a sleeping Service's endpoints.
         || sleep::settings(service).is_some()
@@ -255,6 +254,5 @@ fn is_always_needed(service: &Service) -> bool {
 }
 
 fn has_udp(service: &Service) -> bool {
-    let mut ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-    ports.any(|port| port.protocol.as_deref() == Some("UDP"))
+    convert::service_ports(service).any(|port| port.protocol.as_deref() == Some("UDP"))
 }

@@ -232,12 +232,13 @@ impl Node {
             has_credentials,
         }: &Request,
     ) -> Outcome {
-        let credentials = match has_credentials {
-            true => format!(
+        let credentials = if *has_credentials {
+            format!(
                 "cookie: user=ann\r\nauthorization: Basic {}\r\n",
                 BASE64_STANDARD.encode("ann:blue")
-            ),
-            false => String::new(),
+            )
+        } else {
+            String::new()
         };
         let request = format!("GET {path} HTTP/1.1\r\nhost: {name}\r\n{credentials}\r\n");
         self.client.get_mut().write_all(request.as_bytes()).unwrap();

@@ -216,9 +216,10 @@ fn ingress(namespace: &str, number: usize, random: &mut StdRng) -> Value {
                 ["Prefix", "Prefix", "Exact", "ImplementationSpecific"].into_iter(),
             );
             let path = pick(random, PATHS.split_ascii_whitespace());
-            match path.starts_with("/oauth2") {
-                true => (kind, path, backend("login", json!(80))),
-                false => (kind, path, service(random)),
+            if path.starts_with("/oauth2") {
+                (kind, path, backend("login", json!(80)))
+            } else {
+                (kind, path, service(random))
             }
         });
         rule(host, &paths.collect::<Vec<_>>())
