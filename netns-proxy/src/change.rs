@@ -64,6 +64,7 @@ impl Proxy {
     ///
     /// # Errors
     /// As [`Self::set`].
+    #[tracing::instrument(name = "set service", skip_all, fields(service = service.name))]
     pub async fn set_weighted(
         &self,
         mut service: Service,

@@ -220,6 +220,7 @@ fn send(keeper: impl AsFd, namespace: u64, socket: impl AsFd) -> io::Result<()> 
 }
 
 /// Sends sockets to the keeper for as long as it accepts them.
+#[tracing::instrument(name = "socket keeper", skip_all)]
 async fn store(keeper: tokio::net::UnixDatagram, mut sockets: UnboundedReceiver<(u64, TcpListener)>) {
     while let Some((namespace, socket)) = sockets.recv().await {
         let send = || send(&keeper, namespace, &socket);

@@ -298,7 +298,11 @@ impl Carrier {
             HashMap::new()
         });
         for (front, service, is_stale) in fronts {
-            let time = times.get(&front).copied().filter(|_| !is_stale);
+            let time = if is_stale {
+                None
+            } else {
+                times.get(&front).copied()
+            };
             let least = services.entry(service).or_insert(time);
             *least = time.min(*least);
         }
@@ -403,6 +407,7 @@ impl Carrier {
     }
 
     /// Runs three loops, none of which cancels another: a received failure must be handled to its end.
+    #[tracing::instrument(name = "kernel forwarding", skip_all)]
     async fn follow(self: Arc<Self>, mut changes: UnboundedReceiver<Arc<Shared>>) {
         let changes = async {
             while let Some(port) = changes.recv().await {

@@ -80,15 +80,15 @@ impl ListenerRegistry {
     pub fn port_at(&self, protocol: Protocol, to: SocketAddr, scope: ListenerScope) -> Option<Arc<Shared>> {
         let listened = self.0.read();
         let at = |place, ip| listened.get(&(protocol, place, SocketAddr::new(ip, to.port())));
-        let port = if scope == ListenerScope::Node {
-            at(ListenerScope::Node, to.ip())
-        } else {
-            at(ListenerScope::External, to.ip())
-                .or_else(|| at(ListenerScope::Host, to.ip()))
-                .or_else(|| at(ListenerScope::Host, Ipv4Addr::UNSPECIFIED.into()).filter(|_| to.is_ipv4()))
-                .or_else(|| at(ListenerScope::Host, Ipv6Addr::UNSPECIFIED.into()))
-        };
-        port?.upgrade()
+        if scope == ListenerScope::Node {
+            return at(ListenerScope::Node, to.ip())?.upgrade();
+        }
+        let mut port = at(ListenerScope::External, to.ip()).or_else(|| at(ListenerScope::Host, to.ip()));
+        if port.is_none() && to.is_ipv4() {
+            port = at(ListenerScope::Host, Ipv4Addr::UNSPECIFIED.into());
+        }
+        port.or_else(|| at(ListenerScope::Host, Ipv6Addr::UNSPECIFIED.into()))?
+            .upgrade()
     }
 
     /// Finds a listening TCP port by its service and number.

@@ -14,7 +14,7 @@ use std::{
     cell::RefCell,
     collections::VecDeque,
     io,
-    os::fd::{BorrowedFd, OwnedFd},
+    os::fd::{AsFd, BorrowedFd, OwnedFd},
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
@@ -242,10 +242,11 @@ impl Direction {
     /// mark, but an urgent byte may arrive there before the read.
     fn copy_with_urgent(&mut self, from: &mut End<'_>, to: &mut End<'_>, moved: &mut u64) -> io::Result<()> {
         let has_input = unless_blocked(recv(from.stream, &mut [0; 1], RecvFlags::PEEK))?.is_some();
-        let may_read = match is_at_urgent_mark(from.stream)? {
+        let may_read = if is_at_urgent_mark(from.stream)? {
             // The mark is passed by reading on.
-            true => carry_urgent(from, to)?,
-            false => has_input,
+            carry_urgent(from, to)?
+        } else {
+            has_input
         };
         from.ready.readable = may_read;
         if may_read {
@@ -332,12 +333,16 @@ impl Direction {
         }
     }
 
-    /// Passes end of file on. A destination that is gone already needs none.
     fn finish(&mut self, to: &End<'_>) -> io::Result<()> {
         self.state = State::Closed;
-        match rustix::net::shutdown(to.stream, rustix::net::Shutdown::Write) {
-            Ok(()) | Err(rustix::io::Errno::NOTCONN) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        shut_down_writes(to.stream)
+    }
+}
+
+/// Passes end of file on. A destination that is gone already needs none.
+pub(crate) fn shut_down_writes(stream: impl AsFd) -> io::Result<()> {
+    match rustix::net::shutdown(stream, rustix::net::Shutdown::Write) {
+        Ok(()) | Err(rustix::io::Errno::NOTCONN) => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }

@@ -98,10 +98,10 @@ impl<'a> WatchedStream<'a> {
             // The error of the closure only tells the runtime to clear the readiness.
             let _ = self.stream.try_io(interest, || {
                 // The runtime may already have seen a later event, and would not report it again.
-                match now(&self.stream, flags).contains(flags) {
-                    true => Ok(()),
-                    false => Err(io::ErrorKind::WouldBlock.into()),
+                if now(&self.stream, flags).contains(flags) {
+                    return Ok(());
                 }
+                Err(io::ErrorKind::WouldBlock.into())
             });
         };
         if before.readable && !self.ready.readable {
@@ -217,9 +217,10 @@ mod tests {
             let (mut client, near) = pair().await;
             let (far, mut server) = pair().await;
             let task = tokio::spawn(async move {
-                match is_remote {
-                    true => crate::remote::relay(&near, Box::new(far), &ByteCounts::default()).await,
-                    false => relay(near, far, &ByteCounts::default()).await,
+                if is_remote {
+                    crate::remote::relay(&near, Box::new(far), &ByteCounts::default()).await
+                } else {
+                    relay(near, far, &ByteCounts::default()).await
                 }
             });
             client.shutdown().await.unwrap();

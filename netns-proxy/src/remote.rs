@@ -25,6 +25,7 @@ use tokio::{
 
 use crate::{
     batch::Batch,
+    pump::shut_down_writes,
     relay::{ByteCounts, abort},
 };
 
@@ -197,14 +198,6 @@ fn poll_forward(
     Poll::Pending
 }
 
-/// Passes end of file on. A socket that is gone already needs none.
-fn finish(near: &TcpStream) -> io::Result<()> {
-    match rustix::net::shutdown(near, rustix::net::Shutdown::Write) {
-        Ok(()) | Err(rustix::io::Errno::NOTCONN) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
-}
-
 /// Sends as much as fits. A trailing urgent byte is sent separately, after the others.
 fn write_near(near: &TcpStream, bytes: &[u8], is_urgent: bool) -> io::Result<usize> {
     let (bytes, flags) = match bytes {
@@ -254,7 +247,7 @@ fn poll_back(
         match state {
             Direction::Closed => return Poll::Ready(Ok(())),
             Direction::Ending => {
-                finish(near)?;
+                shut_down_writes(near)?;
                 *state = Direction::Closed;
             }
             Direction::PendingBytes(held) => {

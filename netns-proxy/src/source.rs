@@ -56,15 +56,24 @@ pub fn usable(client: IpAddr, backend: IpAddr) -> Option<IpAddr> {
     (!means_another && client.is_ipv4() == backend.is_ipv4()).then_some(client)
 }
 
+/// Lets a socket bind to foreign addresses of the family of `address`, and receive their packets.
+///
+/// # Errors
+/// As setsockopt(2).
+pub fn set_transparent(socket: &Socket, address: SocketAddr) -> io::Result<()> {
+    if address.is_ipv4() {
+        socket.set_ip_transparent_v4(true)
+    } else {
+        socket.set_ip_transparent_v6(true)
+    }
+}
+
 /// Binds a TCP or UDP socket of the node namespace to a client's address.
 pub(crate) fn bind_as(socket: &Socket, client: IpAddr) -> io::Result<()> {
-    if client.is_ipv4() {
-        socket.set_ip_transparent_v4(true)?;
-    } else {
-        socket.set_ip_transparent_v6(true)?;
-    }
+    let address = SocketAddr::new(client, 0);
+    set_transparent(socket, address)?;
     socket.set_mark(KEPT_CLIENT)?;
-    let address = SocketAddr::new(client, 0).into();
+    let address = address.into();
     if socket.r#type()? == Type::STREAM {
         // The port is chosen once the destination is known, so a client has the whole range of ports for each
         // backend.

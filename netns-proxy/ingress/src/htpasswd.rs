@@ -79,12 +79,9 @@ impl Passwords {
 
     pub(crate) async fn verify(&self, user: &[u8], password: Vec<u8>, namespace: &str) -> bool {
         let file = &*self.0;
-        let Some(hash) = file
-            .hashes
-            .get(user)
-            .filter(|_| password.len() <= MAX_PASSWORD_BYTES)
-        else {
-            return false;
+        let hash = match file.hashes.get(user) {
+            Some(hash) if password.len() <= MAX_PASSWORD_BYTES => hash,
+            _ => return false,
         };
         let digest: [u8; 32] = Sha256::digest(&password).into();
         let is_known = || {

@@ -331,7 +331,8 @@ fn a_backend_that_resets_what_it_takes_is_passed_over_until_it_answers() {
     let load = Arc::clone(balancer.loads().find(|load| load.address == bad).unwrap());
     let mut share = |balancer: &mut Balancer, now| {
         (0..20)
-            .filter(|_| picked(balancer, now, &mut random) == Some(bad))
+            .map(|_| picked(balancer, now, &mut random))
+            .filter(|backend| *backend == Some(bad))
             .count()
     };
     for _ in 1..MAX_RESETS {

@@ -68,7 +68,10 @@ fn add<T: PartialEq>(list: &mut Vec<T>, item: T) {
 
 /// Parses a name, with or without its final dot.
 pub(super) fn absolute(text: &str) -> Option<Name> {
-    let mut name = Name::from_ascii(text).ok().filter(|_| !text.is_empty())?;
+    if text.is_empty() {
+        return None;
+    }
+    let mut name = Name::from_ascii(text).ok()?;
     name.set_fqdn(true);
     Some(name)
 }

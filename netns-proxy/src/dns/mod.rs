@@ -77,6 +77,15 @@ impl ServiceRecord {
         self.ports.iter().chain(distinct.flat_map(|list| list.iter()))
     }
 
+    /// Returns the endpoints that stand for the service, which they do only if it has no cluster address.
+    fn headless_endpoints(&self) -> &[Endpoint] {
+        if self.addresses.is_empty() {
+            &self.endpoints
+        } else {
+            &[]
+        }
+    }
+
     /// Whether the service's name resolves.
     fn has_name(&self) -> bool {
         self.external_name.is_some() || !self.addresses.is_empty() || !self.endpoints.is_empty()

@@ -151,6 +151,7 @@ fn connected_pair() -> io::Result<[TcpStream; 2]> {
     Ok([near, far])
 }
 
+#[tracing::instrument(name = "held clients", skip_all)]
 async fn receive(environment: Weak<Environment>, reader: UnixDatagram) {
     loop {
         let received = reader.async_io(Interest::READABLE, || sockets::receive(&reader));

@@ -222,15 +222,20 @@ impl Visit {
             ..
         } = &*self.gate;
         let mut state = state.lock();
-        let settings = state.settings.as_ref().filter(|_| !self.is_excluded);
-        let deadline = Instant::now() + settings.ok_or(HoldError::NotHeld)?.timeout;
+        let deadline = match &state.settings {
+            Some(settings) if !self.is_excluded => Instant::now() + settings.timeout,
+            _ => return Err(HoldError::NotHeld),
+        };
         let shares = gates
             .clients
             .take_for(self.holder())
             .zip(gates.namespaces.take_for(Holder::namespace_of(service)));
-        let Some(shares) = shares.filter(|_| state.held < MAX_PER_SERVICE) else {
-            *state.outcomes.entry("full").or_default() += 1;
-            return Err(HoldError::Full);
+        let shares = match shares {
+            Some(shares) if state.held < MAX_PER_SERVICE => shares,
+            _ => {
+                *state.outcomes.entry("full").or_default() += 1;
+                return Err(HoldError::Full);
+            }
         };
         state.held += 1;
         self.may_sleep = true;

@@ -409,7 +409,12 @@ async fn begin(
     // The IPv6 sockets take no IPv4, so a mapped address was written into an IPv6 header. The kernel refuses
     // that only for TCP.
     let is_mapped = key.client.ip() != key.client.ip().to_canonical();
-    let Some(known_as) = port.identify(key.client, via).filter(|_| !is_mapped) else {
+    let known_as = if is_mapped {
+        None
+    } else {
+        port.identify(key.client, via)
+    };
+    let Some(known_as) = known_as else {
         add(&port.metrics.failures, 1);
         return;
     };

@@ -141,11 +141,10 @@ fn try_recv_relayed(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize,
         let is_relayed = received
             .cmsgs()?
             .any(|message| message == ControlMessageOwned::Ipv4Ttl(TTL.into()));
-        let sender = received.address.as_ref().and_then(skiff_socket::ip_address);
-        let sender = sender
-            .filter(|_| is_relayed)
-            .ok_or(io::ErrorKind::PermissionDenied)?;
-        Ok((received.bytes, sender))
+        match received.address.as_ref().and_then(skiff_socket::ip_address) {
+            Some(sender) if is_relayed => Ok((received.bytes, sender)),
+            _ => Err(io::ErrorKind::PermissionDenied.into()),
+        }
     })
 }
 

@@ -112,9 +112,10 @@ impl Attempt {
         {
             return Ok(Some(parked));
         }
-        let (pool, holder) = match self.inside {
-            true => (Pool::ClusterIp, Holder::pod(self.from.ip())),
-            false => (Pool::HostTcp, Holder::outside(self.from.ip())),
+        let (pool, holder) = if self.inside {
+            (Pool::ClusterIp, Holder::pod(self.from.ip()))
+        } else {
+            (Pool::HostTcp, Holder::outside(self.from.ip()))
         };
         self.permit = Some(DESCRIPTORS.take(pool, holder, 2)?);
         Ok(None)

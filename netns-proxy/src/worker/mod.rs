@@ -496,8 +496,9 @@ impl Worker {
 
     fn accept(&mut self, id: u32) {
         for _ in 0..ACCEPTS {
-            let Some(listener) = self.listeners.get(&id).filter(|_| self.accepts) else {
-                return;
+            let listener = match self.listeners.get(&id) {
+                Some(listener) if self.accepts => listener,
+                _ => return,
             };
             let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
             let (client, from) = match rustix::net::acceptfrom_with(&listener.socket, flags) {

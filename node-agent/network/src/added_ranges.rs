@@ -9,14 +9,13 @@ use std::{fmt::Display, fs, io, net::IpAddr, path::Path, str::FromStr, sync::Arc
 
 use ipnet::IpNet;
 use parking_lot::RwLock;
-use skiff_support::AtomicFile;
+use skiff_support::{AtomicFile, absence::if_present};
 use tokio::sync::watch;
 
 use crate::{
     DualRange, Error, PodNetwork,
     link::{self, Route},
-    netlink::Refused,
-    node, run_in_node,
+    node, run_in,
 };
 
 /// These files in the network's directory keep the ranges, one per line, for an agent that starts without
@@ -72,11 +71,8 @@ pub(crate) fn networks(ranges: &[DualRange]) -> Vec<IpNet> {
 }
 
 fn load<T: FromStr>(file: &Path) -> Result<Arc<RwLock<Vec<T>>>, Error> {
-    let bytes = match fs::read(file) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        Err(error) => return Err(Error::new(format!("read {file:?}"), error)),
-    };
+    let read = if_present(fs::read(file)).map_err(Error::during(&format!("read {file:?}")))?;
+    let bytes = read.unwrap_or_default();
     let text = String::from_utf8_lossy(&bytes);
     Ok(Arc::new(RwLock::new(
         text.lines().filter_map(|line| line.parse().ok()).collect(),
@@ -131,7 +127,7 @@ impl PodNetwork {
             .await;
         let file = self.config.dir.join(PODS_FILE);
         let saved =
-            routed.and_then(|()| save(&file, &ranges).map_err(Error::of("write the added pod ranges")));
+            routed.and_then(|()| save(&file, &ranges).map_err(Error::during("write the added pod ranges")));
         saved.inspect_err(|_| *self.added.pods.write() = old)
     }
 
@@ -143,8 +139,8 @@ impl PodNetwork {
         let old = std::mem::replace(&mut *self.added.services.write(), ranges.clone());
         let routed = self.route(&old, ranges.clone(), node::service_route).await;
         let file = self.config.dir.join(SERVICES_FILE);
-        let saved =
-            routed.and_then(|()| save(&file, &ranges).map_err(Error::of("write the added Service ranges")));
+        let saved = routed
+            .and_then(|()| save(&file, &ranges).map_err(Error::during("write the added Service ranges")));
         saved.inspect_err(|_| *self.added.services.write() = old)
     }
 
@@ -171,7 +167,7 @@ impl PodNetwork {
         let gone = Vec::from_iter(old.iter().copied().filter(|range| !wanted.contains(range)));
         let add = wanted.clone();
         let remove = gone.clone();
-        run_in_node(&self.node, move || -> Result<(), Refused> {
+        run_in(&self.node, move || {
             for range in remove {
                 link::remove_route(&in_node(range))?;
             }

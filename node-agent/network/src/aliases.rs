@@ -18,9 +18,8 @@ use ipnet::Ipv4Net;
 use skiff_netns_proxy::Protocol;
 
 use crate::{
-    GATEWAY,
+    Error, GATEWAY,
     link::{self, LOCAL, Route},
-    netlink::Refused,
     nftables::{Chain, Changes, Hook, Rule},
     pod,
 };
@@ -46,9 +45,10 @@ pub fn routed(address: Ipv4Addr) -> Ipv4Addr {
 
 /// Returns the address that the sender of a packet has named: the inverse of [`routed`].
 pub fn named(destination: Ipv4Addr) -> Ipv4Addr {
-    match ROUTED.contains(&destination) {
-        true => moved(destination, SUBNET),
-        false => destination,
+    if ROUTED.contains(&destination) {
+        moved(destination, SUBNET)
+    } else {
+        destination
     }
 }
 
@@ -113,12 +113,12 @@ pub trait Forwarder: fmt::Debug + Send + Sync {
 }
 
 /// Installs the route and the rule in the calling thread's namespace, a pod's, which has the address `own`.
-pub(crate) fn install_in_pod(own: Ipv4Addr) -> Result<(), Refused> {
+pub(crate) fn install_in_pod(own: Ipv4Addr) -> Result<(), Error> {
     install(own, vec![Chain::at(Hook::LateOutputNat, "output", rules(&[]))])
 }
 
 /// Like [`install_in_pod`] for a local node, which also forwards the packets of its pods.
-pub(crate) fn install_in_node(own: Ipv4Addr, nodes: &[AliasedNode]) -> Result<(), Refused> {
+pub(crate) fn install_in_node(own: Ipv4Addr, nodes: &[AliasedNode]) -> Result<(), Error> {
     let chains = vec![
         Chain::at(Hook::LateOutputNat, "output", rules(nodes)),
         Chain::at(Hook::DestinationNat, "prerouting", rules(nodes)),
@@ -126,7 +126,7 @@ pub(crate) fn install_in_node(own: Ipv4Addr, nodes: &[AliasedNode]) -> Result<()
     install(own, chains)
 }
 
-fn install(own: Ipv4Addr, chains: Vec<Chain>) -> Result<(), Refused> {
+fn install(own: Ipv4Addr, chains: Vec<Chain>) -> Result<(), Error> {
     // The table is not replaced as a whole, because a deletion waits for an RCU grace period.
     let mut changes = Changes::of(TABLE).table();
     for mut chain in chains {

@@ -19,7 +19,7 @@ use crate::{
     link::{self, Interface, LOOPBACK},
     local_addresses::LocalAddresses,
     netlink::Request,
-    run_in_host,
+    run_in,
     tunnel::offload::HEADER_BYTES as OFFLOAD_BYTES,
 };
 
@@ -45,7 +45,7 @@ impl PodNetwork {
     /// `AddrInUse` if the address is one of the host's own, or an error from the kernel.
     pub async fn is_beside(&self, address: Ipv4Addr) -> Result<bool, Error> {
         let find = move || interface_for(address, Owner::Pool).map_err(at(address));
-        Ok(run_in_host(&self.host, find).await?.is_some())
+        Ok(run_in(&self.host, find).await?.is_some())
     }
 
     /// Answers for an address for `lifetime` (whole seconds), and announces it to the neighbours. Calling it
@@ -54,7 +54,7 @@ impl PodNetwork {
     /// # Errors
     /// As [`Self::is_beside`], and `NetworkUnreachable` where that returns false.
     pub async fn answer_for(&self, address: Ipv4Addr, lifetime: Duration) -> Result<(), Error> {
-        run_in_host(&self.host, move || answer(address, Owner::Pool, lifetime)).await
+        run_in(&self.host, move || answer(address, Owner::Pool, lifetime)).await
     }
 
     /// Stops answering for an address added by [`Self::answer_for`]. Idempotent.
@@ -62,7 +62,7 @@ impl PodNetwork {
     /// # Errors
     /// The kernel refused the request.
     pub async fn stop_answering_for(&self, address: Ipv4Addr) -> Result<(), Error> {
-        run_in_host(&self.host, move || withdraw(address, Owner::Pool)).await
+        run_in(&self.host, move || withdraw(address, Owner::Pool)).await
     }
 }
 

@@ -48,6 +48,6 @@ impl NetworkFeature {
             Self::Tproxy => chain(Hook::Prerouting, tcp().tproxy(Family::V4.loopback(), 1).accept()),
             Self::Nat => translate::set_up(Ipv4Net::new_assert(Ipv4Addr::new(192, 0, 2, 0), 24)),
         };
-        outcome.map_err(io::Error::other)
+        outcome.map_err(|error| io::Error::other(format!("{}: {}", error.operation, error.source)))
     }
 }

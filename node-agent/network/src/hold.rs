@@ -34,12 +34,12 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use crate::{
-    Config, EgressMode,
+    Config, EgressMode, Error,
     added_ranges::AddedRanges,
     egress::{self, Egress, Outbound},
     log::Log,
-    netlink::Refused,
     nftables::Family,
+    run_in,
     syn::{Answerer, Dial, ForwardTable, Groups, RawSockets, Verdict},
 };
 
@@ -65,22 +65,21 @@ impl HoldSockets {
     ///
     /// # Errors
     /// The kernel lacks nflog or the `log` expression.
-    pub async fn open(node: &Namespace, families: &'static [Family]) -> Result<Self, Refused> {
-        let opened = node.run(move || -> Result<_, Refused> {
+    pub async fn open(node: &Namespace, families: &'static [Family]) -> Result<Self, Error> {
+        let opened = run_in(node, move || {
             let (groups, logs) = Groups::open()?;
             let open = |family: &Family| Ok((*family, RawSockets::open(*family)?));
-            let raw = families.iter().map(open).collect::<Result<_, Refused>>()?;
+            let raw = families.iter().map(open).collect::<Result<_, Error>>()?;
             Ok((groups, logs, raw, ForwardTable::open(groups)?))
         });
-        let (groups, logs, raw, forward) =
-            opened.await.map_err(Refused::of("enter the node namespace"))??;
+        let (groups, logs, raw, forward) = opened.await?;
         let logs = logs
             .into_iter()
             .map(|log| in_runtime(|| log.watched()))
             .collect::<io::Result<_>>();
         Ok(Self {
             groups,
-            logs: logs.map_err(Refused::of("watch logged packets"))?,
+            logs: logs.map_err(Error::during("watch logged packets"))?,
             raw,
             forward,
         })
@@ -149,17 +148,17 @@ impl Hold {
     pub async fn set_hosts(&self, node: &Namespace, origin: HostAddresses, mut addresses: BTreeSet<IpAddr>) {
         addresses.retain(|address| !self.gate.config.is_inside(*address));
         let before = self.gate.hosts.write().insert(origin, addresses.clone());
-        let Some(table) = self.forward.lock().clone().filter(|_| before != Some(addresses)) else {
-            return;
+        let table = match self.forward.lock().clone() {
+            Some(table) if before != Some(addresses) => table,
+            _ => return,
         };
         let gate = Arc::clone(&self.gate);
         // Read on the namespace's thread, so that the last update writes the newest lists.
-        let written = node.run(move || {
+        let written = run_in(node, move || {
             let hosts = gate.hosts.read().values().flatten().copied().collect();
             table.lock().set(&hosts)
         });
-        let written = written.await.map_err(Refused::of("enter the node namespace"));
-        if let Err(error) = written.and_then(|written| written) {
+        if let Err(error) = written.await {
             warn!(
                 error = &error as &dyn std::error::Error,
                 "pods' connections to node ports are accepted before a backend has accepted them"

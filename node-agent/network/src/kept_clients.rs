@@ -16,10 +16,12 @@ use std::{
 use netlink_packet_route::route::RouteType;
 use parking_lot::Mutex;
 use skiff_netns_proxy::source::KEPT_CLIENT;
+use skiff_support::absence::if_present;
 
 use crate::{
+    Error,
     link::{self, LOOPBACK, Route},
-    netlink::{Netlink, Refused},
+    netlink::Netlink,
     nftables::{self, Chain, Direction, Family, Hook, Rule, Table},
     pod,
 };
@@ -34,19 +36,16 @@ const ROUTES: u8 = 102;
 const RULE_PRIORITY: u32 = 100;
 
 /// Installs the rules in the calling thread's namespace, the node's. Idempotent.
-pub(crate) fn set_up(families: &[Family]) -> Result<(), Refused> {
+pub(crate) fn set_up(families: &[Family]) -> Result<(), Error> {
     // With this setting, which a host with a VPN passes on, the reverse path filter would follow the mark
     // too, and drop every reply.
     let unset = || -> io::Result<()> {
         for interface in fs::read_dir("/proc/sys/net/ipv4/conf")? {
-            match fs::write(interface?.path().join("src_valid_mark"), "0") {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+            if_present(fs::write(interface?.path().join("src_valid_mark"), "0"))?;
         }
         Ok(())
     };
-    unset().map_err(Refused::of("turn src_valid_mark off"))?;
+    unset().map_err(Error::during("turn src_valid_mark off"))?;
     let tables: Vec<_> = families.iter().copied().map(table).collect();
     nftables::replace(&tables)?;
     let requests = families.iter().flat_map(|&family| {
@@ -72,15 +71,14 @@ fn table(family: Family) -> Table<'static> {
         .connection_marked(MARK)
         .direction(Direction::Reply)
         .mark_as_connection();
-    Table {
-        name: TABLE,
+    Table::new(
+        TABLE,
         family,
-        sets: Vec::new(),
-        chains: vec![
+        vec![
             Chain::at(Hook::Output, "output", vec![dial]),
             Chain::at(Hook::EarlyPrerouting, "prerouting", vec![reply]),
         ],
-    }
+    )
 }
 
 /// Returns the rule that lets these replies pass the egress rules, to which they look like packets for the
@@ -94,8 +92,8 @@ pub(crate) struct PodRoutes(Mutex<Netlink>);
 
 impl PodRoutes {
     /// Opens the socket in the calling thread's namespace, which it keeps alive.
-    pub fn open() -> Result<Self, Refused> {
-        let netlink = link::open().map_err(Refused::of("open netlink"))?;
+    pub fn open() -> Result<Self, Error> {
+        let netlink = link::open().map_err(Error::during("open netlink"))?;
         Ok(Self(Mutex::new(netlink)))
     }
 

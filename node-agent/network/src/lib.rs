@@ -57,7 +57,6 @@ use egress::Egress;
 use hold::{Hold, HoldSockets};
 use ipnet::{IpNet, Ipv6Net};
 use kept_clients::PodRoutes;
-use netlink::Refused;
 use nftables::Family;
 use parking_lot::RwLock;
 use policy_file::RulesFile;
@@ -68,6 +67,7 @@ use skiff_netns_proxy::{
     source,
     succession::{self, Phase},
 };
+use skiff_support::absence::if_present;
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -162,39 +162,18 @@ impl Error {
     }
 
     /// Returns a constructor for `map_err`.
-    fn of(operation: &'static str) -> impl Fn(io::Error) -> Self + Copy {
+    fn during(operation: &str) -> impl Fn(io::Error) -> Self + Copy {
         move |source| Self::new(operation, source)
     }
 }
 
-impl From<Refused> for Error {
-    fn from(refused: Refused) -> Self {
-        Self::new(refused.what, refused.source)
-    }
-}
-
-/// Runs `work` on the thread of the node namespace.
-async fn run_in_node<T: Send + 'static, E: Into<Error> + Send + 'static>(
-    node: &Namespace,
-    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+/// Runs `work` on the thread of a namespace.
+async fn run_in<T: Send + 'static>(
+    namespace: &Namespace,
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    let outcome = node
-        .run(work)
-        .await
-        .map_err(Error::of("enter the node namespace"))?;
-    outcome.map_err(Into::into)
-}
-
-/// Runs `work` on the thread of the host namespace.
-async fn run_in_host<T: Send + 'static, E: Into<Error> + Send + 'static>(
-    host: &Namespace,
-    work: impl FnOnce() -> Result<T, E> + Send + 'static,
-) -> Result<T, Error> {
-    let outcome = host
-        .run(work)
-        .await
-        .map_err(Error::of("enter the host namespace"))?;
-    outcome.map_err(Into::into)
+    let failed = |source| Error::new(format!("enter the namespace {}", namespace.name()), source);
+    namespace.run(work).await.map_err(failed)?
 }
 
 /// A pod that is connected to the node namespace.
@@ -257,16 +236,17 @@ impl PodNetwork {
                 io::Error::new(io::ErrorKind::InvalidInput, text),
             ));
         }
-        std::fs::create_dir_all(&config.dir).map_err(Error::of("create the network's directory"))?;
-        let in_use = node::is_kept(&config.dir).map_err(Error::of("find the node namespace"))?;
+        std::fs::create_dir_all(&config.dir).map_err(Error::during("create the network's directory"))?;
+        let in_use = node::is_kept(&config.dir).map_err(Error::during("find the node namespace"))?;
         let addresses = Addresses::load(&config.dir.join(ADDRESSES), config.pod_cidr.v4, in_use)
-            .map_err(Error::of("read the addresses in use"))?;
+            .map_err(Error::during("read the addresses in use"))?;
         let node_address = config.pod_cidr.pair(addresses.node());
-        let host = Namespace::current("host").map_err(Error::of("start a thread in the host namespace"))?;
+        let host =
+            Namespace::current("host").map_err(Error::during("start a thread in the host namespace"))?;
         let node = node::find_or_create("node", &mount_point(&config.dir))
-            .map_err(Error::of("create the node namespace"))?;
+            .map_err(Error::during("create the node namespace"))?;
         let for_node = config.clone();
-        run_in_node(&node, move || node::set_up(&for_node, node_address)).await?;
+        run_in(&node, move || node::set_up(&for_node, node_address)).await?;
         let attached = addresses
             .pods()
             .flat_map(|(_, pod)| config.pod_cidr.pair(pod).all());
@@ -301,18 +281,19 @@ impl PodNetwork {
             }
         };
         let families = config.families();
-        let kept_clients = run_in_node(&node, || kept_clients::set_up(families)).await;
+        let kept_clients = run_in(&node, || kept_clients::set_up(families)).await;
         if let Err(error) = &kept_clients {
             warn!(
                 error = skiff_support::chain(error),
                 "behind the Service proxy, pods see the node's address instead of their clients'"
             );
         }
-        let hopper = |name| SharedThread::start(name, &node).map_err(Error::of("start a thread for pods"));
-        let dialers = hopper("pods")?;
-        let builders = hopper("attach")?;
+        let start_thread =
+            |name| SharedThread::start(name, &node).map_err(Error::during("start a thread for pods"));
+        let dialers = start_thread("pods")?;
+        let builders = start_thread("attach")?;
         let is_world_routed = egress.status().borrow().mode != EgressMode::Sockets;
-        let neighbours = run_in_host(&host, origin::HostNeighbours::open).await?;
+        let neighbours = run_in(&host, origin::HostNeighbours::open).await?;
         let network = Self {
             added,
             node,
@@ -416,6 +397,7 @@ impl PodNetwork {
     ///
     /// # Errors
     /// As [`PodNetwork::attach`].
+    #[tracing::instrument(name = "attach", skip_all, fields(uid = pod_uid))]
     pub async fn attach_with(
         &self,
         pod_uid: &str,
@@ -443,7 +425,9 @@ impl PodNetwork {
             }
             address
         };
-        let again = netns.try_clone().map_err(Error::of("keep the pod's namespace"))?;
+        let again = netns
+            .try_clone()
+            .map_err(Error::during("keep the pod's namespace"))?;
         let builder = self.builders.namespace(pod_uid, again);
         let wire = self.peer_network.wire();
         let both = self.config.pod_cidr.pair(address);
@@ -453,10 +437,9 @@ impl PodNetwork {
         };
         pod::connect(&self.node, self.node_address, &builder, both, wire, extras).await?;
         let pod = self.dialers.namespace(pod_uid, netns);
-        let routes = builder.run(PodRoutes::open).await;
         let attached = AttachedPod {
             namespace: Arc::clone(&pod),
-            routes: routes.map_err(Error::of("enter the pod's namespace"))??,
+            routes: run_in(&builder, PodRoutes::open).await?,
             redirects: tokio::sync::Mutex::new(self.first_redirects(is_new)),
         };
         self.pods.write().insert(address, Arc::new(attached));
@@ -532,7 +515,7 @@ impl PodNetwork {
         self.rules_changed.notify_waiters();
         self.rules_file
             .save(&rules)
-            .map_err(Error::of("write the rules of network policies"))
+            .map_err(Error::during("write the rules of network policies"))
     }
 
     /// Gives the kernel a part of the rules of a later [`Self::set_rules`], which then need not wait for that
@@ -573,7 +556,7 @@ impl PodNetwork {
         let staged = self.policy_tables.stage(rules).await?;
         let tables = Arc::clone(&self.policy_tables);
         let denials = self.translation.as_deref().map(Translation::denials);
-        run_in_node(&self.node, move || -> Result<(), Refused> {
+        run_in(&self.node, move || {
             let Some(denials) = denials else {
                 return tables.activate(staged, false).map(drop);
             };
@@ -637,8 +620,8 @@ impl PodNetwork {
         }
         // All interfaces are listed, to include those of untracked pods: a socket may keep the namespace
         // alive after this process.
-        let removed = run_in_node(&self.node, || -> Result<(), Error> {
-            let interfaces = link::list().map_err(Error::of("list interfaces"))?;
+        let removed = run_in(&self.node, || {
+            let interfaces = link::list().map_err(Error::during("list interfaces"))?;
             for interface in interfaces
                 .iter()
                 .filter(|interface| interface.index != link::LOOPBACK)
@@ -658,15 +641,12 @@ impl PodNetwork {
             policy_file::NAME,
             policy_file::UNREADABLE,
         ] {
-            let forgotten = match std::fs::remove_file(self.config.dir.join(file)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-                _ => Ok(()),
-            };
+            let forgotten = if_present(std::fs::remove_file(self.config.dir.join(file))).map(drop);
             outcome = outcome.and(forgotten.map_err(|source| Error::new(format!("remove {file}"), source)));
         }
         let kept = node::forget(&self.config.dir.join(stand_in::NAMESPACE))
             .and(node::forget(&mount_point(&self.config.dir)));
-        outcome.and(kept.map_err(Error::of("remove the node namespace")))
+        outcome.and(kept.map_err(Error::during("remove the node namespace")))
     }
 
     /// Whether an address is in a pod or Service range of the cluster.
@@ -677,8 +657,14 @@ impl PodNetwork {
     fn save(&self, addresses: &Addresses) -> Result<(), Error> {
         addresses
             .save(&self.config.dir.join(ADDRESSES))
-            .map_err(Error::of("write the addresses in use"))
+            .map_err(Error::during("write the addresses in use"))
     }
+}
+
+/// Hashes bytes with FNV-1a, which is the same in every build, unlike the standard library's hasher.
+fn stable_hash(bytes: &[u8]) -> u32 {
+    let step = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
+    bytes.iter().fold(0x811c_9dc5, step)
 }
 
 /// File of the addresses in use, in the network's directory.
@@ -697,7 +683,10 @@ impl Dialer for PodNetwork {
 
     /// Keeps the client's address wherever the backend's replies to it come back through the node namespace.
     fn source(&self, client: IpAddr, backend: IpAddr) -> Option<IpAddr> {
-        let client = source::usable(client, backend).filter(|_| self.keeps_clients)?;
+        if !self.keeps_clients {
+            return None;
+        }
+        let client = source::usable(client, backend)?;
         let returns = match self.attached(backend) {
             Some(pod) => self.is_pod_address(client) || !pod.routes.diverts(backend, client),
             // Another node accepts and answers only this node's own addresses.

@@ -6,13 +6,13 @@
 use std::{
     fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    os::fd::{AsRawFd, BorrowedFd},
+    os::fd::BorrowedFd,
     time::{Duration, Instant},
 };
 
 use ipnet::IpNet;
 use libc::NETLINK_ROUTE;
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST};
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
 use netlink_packet_route::{
     AddressFamily, RouteNetlinkMessage,
     address::{AddressHeaderFlags, AddressScope},
@@ -25,7 +25,8 @@ use skiff_netns_proxy::netns::Namespace;
 use tokio::sync::Semaphore;
 
 use crate::{
-    netlink::{Netlink, Refused, Request, attribute},
+    Error,
+    netlink::{Netlink, Request, attribute, ip_address, text},
     nftables::Family,
 };
 
@@ -38,13 +39,13 @@ pub(crate) fn open() -> io::Result<Netlink> {
 }
 
 /// Executes `requests`, ignoring objects that already exist.
-pub(crate) fn ensure(requests: &[Request]) -> Result<(), Refused> {
+pub(crate) fn ensure(requests: &[Request]) -> Result<(), Error> {
     execute_ignoring(libc::EEXIST, requests)
 }
 
 /// Executes `requests` in the calling thread's namespace. A request that fails with `errno` counts as done.
-pub(crate) fn execute_ignoring(errno: i32, requests: &[Request]) -> Result<(), Refused> {
-    let mut netlink = open().map_err(Refused::of("open netlink"))?;
+pub(crate) fn execute_ignoring(errno: i32, requests: &[Request]) -> Result<(), Error> {
+    let mut netlink = open().map_err(Error::during("open netlink"))?;
     netlink.execute(requests, |error| error.raw_os_error() == Some(errno))
 }
 
@@ -53,13 +54,8 @@ fn set_link(what: String, message: LinkMessage) -> Request {
 }
 
 /// A veth pair: `name` here and up, `peer` in the namespace behind `netns` (still down: the kernel makes that
-/// end first, and an end without the other can't be up).
-pub(crate) fn add_veth(name: &str, peer: &str, netns: BorrowedFd<'_>) -> Request {
-    add_veth_in_group(name, 0, peer, netns)
-}
-
-/// Creates a veth pair like [`add_veth`], with `name` in an interface group. The default group is 0.
-pub(crate) fn add_veth_in_group(name: &str, group: u32, peer: &str, netns: BorrowedFd<'_>) -> Request {
+/// end first, and an end without the other can't be up). `name` joins an interface group, by default 0.
+pub(crate) fn add_veth(name: &str, group: u32, peer: &str, netns: BorrowedFd<'_>) -> Request {
     let other = LinkUnspec::new_with_name(peer)
         .setns_by_fd(netns.as_raw_fd())
         .build();
@@ -144,7 +140,7 @@ pub(crate) fn set_alias(index: u32, alias: &str) -> Request {
 }
 
 /// Deletes the interface `name` of the calling thread's namespace, and with it its peer. Idempotent.
-pub(crate) fn delete(name: &str) -> Result<(), Refused> {
+pub(crate) fn delete(name: &str) -> Result<(), Error> {
     let message = LinkUnspec::new_with_name(name).build();
     let request = Request::route(
         format!("delete interface {name}"),
@@ -156,12 +152,12 @@ pub(crate) fn delete(name: &str) -> Result<(), Refused> {
 
 /// Deletes an interface like [`delete`], without blocking the namespace's thread. The kernel answers after
 /// two RCU grace periods, some 25 ms, which concurrent deletions share.
-pub(crate) async fn delete_concurrently(namespace: &Namespace, name: String) -> Result<(), Refused> {
+pub(crate) async fn delete_concurrently(namespace: &Namespace, name: String) -> Result<(), Error> {
     static THREADS: Semaphore = Semaphore::const_new(16);
     let _thread = THREADS.acquire().await;
     let what = format!("delete interface {name}");
     let found = namespace.run(move || Ok((find(&name)?, open()?))).await;
-    let (Some(interface), mut netlink) = found.flatten().map_err(Refused::of(&what))? else {
+    let (Some(interface), mut netlink) = found.flatten().map_err(Error::during(&what))? else {
         return Ok(());
     };
     // The request names the index, because the name may pass to a new interface meanwhile.
@@ -169,7 +165,7 @@ pub(crate) async fn delete_concurrently(namespace: &Namespace, name: String) -> 
     let request = Request::route(&what, 0, &RouteNetlinkMessage::DelLink(message));
     let delete = move || netlink.execute(&[request], |error| error.raw_os_error() == Some(libc::ENODEV));
     let deleted = tokio::task::spawn_blocking(delete).await;
-    deleted.map_err(|error| Refused::of(&what)(error.into()))?
+    deleted.map_err(|error| Error::during(&what)(error.into()))?
 }
 
 /// An interface as the kernel reports it.
@@ -185,7 +181,7 @@ pub(crate) struct Interface {
     pub running: bool,
     /// A note made by [`set_alias`].
     pub alias: Option<String>,
-    /// The interface group, as set by [`add_veth_in_group`].
+    /// The interface group, as set by [`add_veth`].
     pub group: u32,
     /// The Ethernet address.
     pub hardware_address: Option<[u8; 6]>,
@@ -208,10 +204,10 @@ pub(crate) fn find(name: &str) -> io::Result<Option<Interface>> {
 }
 
 /// Returns the index of an interface that must exist in the calling thread's namespace.
-pub(crate) fn index_of(name: &str) -> Result<u32, Refused> {
+pub(crate) fn index_of(name: &str) -> Result<u32, Error> {
     let found = find(name).and_then(|found| found.ok_or_else(|| io::ErrorKind::NotFound.into()));
     Ok(found
-        .map_err(Refused::of(&format!("find interface {name}")))?
+        .map_err(Error::during(&format!("find interface {name}")))?
         .index)
 }
 
@@ -220,12 +216,9 @@ pub(crate) fn index_of(name: &str) -> Result<u32, Refused> {
 /// The kernel makes an interface ready in the background when its peer comes up. Packets sent before that are
 /// dropped, and the sender retries a whole second later. Querying the interface (Linux 6.8) speeds the kernel
 /// up.
-pub(crate) async fn wait_until_running(namespace: &Namespace, name: &str) -> Result<(), Refused> {
+pub(crate) async fn wait_until_running(namespace: &Namespace, name: &str) -> Result<(), Error> {
     const READY_TIMEOUT: Duration = Duration::from_secs(2);
-    let refused = |source| Refused {
-        what: format!("wait for interface {name}"),
-        source,
-    };
+    let refused = |source| Error::new(format!("wait for interface {name}"), source);
     let deadline = Instant::now() + READY_TIMEOUT;
     loop {
         let wanted = name.to_owned();
@@ -265,40 +258,30 @@ pub(crate) async fn wait_until_local(namespace: &Namespace, address: std::net::I
 
 /// All interfaces of the calling thread's namespace.
 pub(crate) fn list() -> io::Result<Vec<Interface>> {
-    const NLM_F_DUMP: u16 = 0x300;
-    let mut request = Request::route(
-        "list interfaces",
-        0,
-        &RouteNetlinkMessage::GetLink(LinkMessage::default()),
-    );
-    request.flags = NLM_F_REQUEST | NLM_F_DUMP;
-    interfaces(&request)
+    let all = RouteNetlinkMessage::GetLink(LinkMessage::default());
+    interfaces(&Request::dump("list interfaces", &all))
 }
 
 fn interfaces(request: &Request) -> io::Result<Vec<Interface>> {
-    // After struct ifinfomsg; IFLA_ADDRESS, IFLA_IFNAME, IFLA_LINK and IFLA_IFALIAS. The rest is the driver's
-    // business and may be new to us.
+    // The attributes follow struct ifinfomsg. Only these are parsed, because a driver may add unknown ones.
     const HEADER_BYTES: usize = 16;
     const RUNNING: u32 = 0x40;
     let replies = open()?.query(request)?;
     let parsed = replies.iter().map(|reply| {
         let number = |bytes: &[u8]| bytes.first_chunk().map(|bytes| u32::from_ne_bytes(*bytes));
         let attributes = reply.body.get(HEADER_BYTES..)?;
-        let text = |kind: u16| {
-            let text = attribute(attributes, kind)?;
-            Some(String::from_utf8_lossy(text).trim_end_matches('\0').to_owned())
-        };
         Some(Interface {
             index: number(&reply.body[4..])?,
-            name: text(3)?,
-            peer: attribute(attributes, 5).and_then(number),
+            name: text(attributes, libc::IFLA_IFNAME)?,
+            peer: attribute(attributes, libc::IFLA_LINK).and_then(number),
             mtu: attribute(attributes, libc::IFLA_MTU).and_then(number),
             running: number(&reply.body[8..])? & RUNNING != 0,
-            alias: text(20),
+            alias: text(attributes, libc::IFLA_IFALIAS),
             group: attribute(attributes, libc::IFLA_GROUP)
                 .and_then(number)
                 .unwrap_or(0),
-            hardware_address: attribute(attributes, 1).and_then(|bytes| bytes.try_into().ok()),
+            hardware_address: attribute(attributes, libc::IFLA_ADDRESS)
+                .and_then(|bytes| bytes.try_into().ok()),
         })
     });
     let parsed: Option<Vec<Interface>> = parsed.collect();
@@ -412,7 +395,7 @@ impl Route {
 }
 
 /// Removes a route. Idempotent.
-pub(crate) fn remove_route(route: &Route) -> Result<(), Refused> {
+pub(crate) fn remove_route(route: &Route) -> Result<(), Error> {
     let request = Request::route(
         format!("remove route to {}", route.to),
         0,
@@ -423,7 +406,7 @@ pub(crate) fn remove_route(route: &Route) -> Result<(), Refused> {
 
 /// Whether the calling thread's namespace has a route for `address`, other than the default one, that leads
 /// to another interface than this.
-pub(crate) fn leads_elsewhere(address: IpAddr, interface: u32) -> Result<bool, Refused> {
+pub(crate) fn leads_elsewhere(address: IpAddr, interface: u32) -> Result<bool, Error> {
     // After struct rtmsg, whose second byte is the length of the destination's prefix; RTA_OIF.
     const HEADER_BYTES: usize = 12;
     let mut message = Route::new(address).message();
@@ -432,7 +415,7 @@ pub(crate) fn leads_elsewhere(address: IpAddr, interface: u32) -> Result<bool, R
     let request = Request::route(&what, 0, &RouteNetlinkMessage::GetRoute(message));
     let routes = match open().and_then(|mut netlink| netlink.query(&request)) {
         Err(error) if error.raw_os_error() == Some(libc::ENETUNREACH) => Vec::new(),
-        other => other.map_err(Refused::of(&what))?,
+        other => other.map_err(Error::during(&what))?,
     };
     Ok(routes.iter().any(|route| {
         let device = attribute(route.body.get(HEADER_BYTES..).unwrap_or_default(), 4);
@@ -451,11 +434,7 @@ pub(crate) fn next_hop(netlink: &mut Netlink, from: IpAddr, to: IpAddr) -> Optio
     message.attributes.push(RouteAttribute::Source(from.into()));
     let request = Request::route("find a route", 0, &RouteNetlinkMessage::GetRoute(message));
     let route = netlink.query(&request).ok()?.pop()?;
-    let gateway = attribute(route.body.get(HEADER_BYTES..)?, libc::RTA_GATEWAY)?;
-    match to {
-        IpAddr::V4(_) => <[u8; 4]>::try_from(gateway).ok().map(IpAddr::from),
-        IpAddr::V6(_) => <[u8; 16]>::try_from(gateway).ok().map(IpAddr::from),
-    }
+    ip_address(route.body.get(HEADER_BYTES..)?, libc::RTA_GATEWAY)
 }
 
 fn number_of(family: Family) -> AddressFamily {
@@ -496,7 +475,7 @@ pub(crate) fn sysctl(name: &str, value: &str) -> io::Result<()> {
 
 /// Enables IPv6 on new interfaces of the calling thread's namespace, with only the addresses that we assign:
 /// none from router advertisements, and none derived from the hardware address.
-pub(crate) fn use_given_ipv6() -> Result<(), Refused> {
+pub(crate) fn use_given_ipv6() -> Result<(), Error> {
     // `addr_gen_mode` 1 is IN6_ADDR_GEN_MODE_NONE, which turns link-local addresses off.
     let settings = [
         ("disable_ipv6", "0"),
@@ -508,7 +487,7 @@ pub(crate) fn use_given_ipv6() -> Result<(), Refused> {
         ("router_solicitations", "0"),
     ];
     for (name, value) in settings {
-        sysctl(&format!("ipv6/conf/default/{name}"), value).map_err(Refused::of("set up IPv6"))?;
+        sysctl(&format!("ipv6/conf/default/{name}"), value).map_err(Error::during("set up IPv6"))?;
     }
     Ok(())
 }

@@ -9,14 +9,13 @@ use std::{
 };
 
 use ipnet::IpNet;
-use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST};
 use netlink_packet_route::{RouteNetlinkMessage, address::AddressMessage};
 
 use crate::{
     announce::{API_METRIC, Owner},
     egress,
     link::{self, LOOPBACK},
-    netlink::{Request, attribute},
+    netlink::{Request, attribute, ip_address},
     nftables::Family,
     virtual_ip,
 };
@@ -48,8 +47,7 @@ impl LocalAddresses {
     /// The netlink request failed, as when the process is out of file descriptors.
     pub fn read() -> io::Result<Self> {
         let message = RouteNetlinkMessage::GetAddress(AddressMessage::default());
-        let mut request = Request::route("list addresses", 0, &message);
-        request.flags = NLM_F_REQUEST | NLM_F_DUMP;
+        let request = Request::dump("list addresses", &message);
         let mut entries = Vec::new();
         link::open()?.query_each(&request, |reply| entries.extend(Entry::parse(&reply.body)))?;
         Ok(Self(entries))
@@ -131,16 +129,10 @@ impl Entry {
         const IFA_F_PERMANENT: u8 = 0x80;
         let (&[family, prefix, flags, scope, index @ ..], attributes) = message.split_first_chunk::<8>()?;
         // If both are there, IFA_ADDRESS is the other end of a point-to-point link.
-        let bytes = attribute(attributes, IFA_LOCAL).or_else(|| attribute(attributes, IFA_ADDRESS))?;
-        let (address, is_stable) = match i32::from(family) {
-            libc::AF_INET => {
-                let ip = Ipv4Addr::from(<[u8; 4]>::try_from(bytes).ok()?);
-                (IpAddr::V4(ip), !ip.is_loopback() && !ip.is_link_local())
-            }
-            libc::AF_INET6 => {
-                let ip = Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?);
-                (IpAddr::V6(ip), flags & (IFA_F_TEMPORARY | IFA_F_DADFAILED) == 0)
-            }
+        let address = ip_address(attributes, IFA_LOCAL).or_else(|| ip_address(attributes, IFA_ADDRESS))?;
+        let is_stable = match (family.into(), address) {
+            (libc::AF_INET, IpAddr::V4(ip)) => !ip.is_loopback() && !ip.is_link_local(),
+            (libc::AF_INET6, IpAddr::V6(_)) => flags & (IFA_F_TEMPORARY | IFA_F_DADFAILED) == 0,
             _ => return None,
         };
         let is_floating = address.is_ipv4() && prefix == 32 && flags & IFA_F_PERMANENT == 0;

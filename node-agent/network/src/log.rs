@@ -11,11 +11,14 @@ use std::{
 };
 
 use libc::NETLINK_NETFILTER;
-use netlink_packet_core::{NLM_F_ACK, NLM_F_REQUEST};
+use netlink_packet_core::NLM_F_ACK;
 use parking_lot::Mutex;
 use tokio::io::unix::AsyncFd;
 
-use crate::netlink::{Attributes, Netlink, Refused, Reply, Request, attribute, number};
+use crate::{
+    Error,
+    netlink::{Attributes, Netlink, Reply, Request, attribute, number},
+};
 
 const SUBSYSTEM: u16 = 4;
 const PACKET: u16 = 0;
@@ -48,7 +51,6 @@ impl LogSocket {
     pub fn watched(self) -> io::Result<Log> {
         self.0.set_non_blocking(true)?;
         let again = self.0.as_fd().try_clone_to_owned()?;
-        // Deprecated because a type may lie about its descriptor; an OwnedFd does not.
         let readable = skiff_tasks::watch_readable(again)?;
         Ok(Log {
             socket: self.0,
@@ -69,23 +71,19 @@ pub(crate) struct Log {
 impl Log {
     /// Listens to these groups of the calling thread's namespace. At most `copied_bytes` of each packet are
     /// copied.
-    pub fn open(groups: &[u16], copied_bytes: u32) -> Result<LogSocket, Refused> {
+    pub fn open(groups: &[u16], copied_bytes: u32) -> Result<LogSocket, Error> {
         const BIND: u8 = 1;
         const COPY_PACKET: u8 = 2;
         let what = "listen to logged packets";
-        let mut socket = Netlink::open(NETLINK_NETFILTER).map_err(Refused::of(what))?;
+        let mut socket = Netlink::open(NETLINK_NETFILTER).map_err(Error::during(what))?;
         rustix::net::sockopt::set_socket_recv_buffer_size(&socket, BUFFER_BYTES)
-            .map_err(|error| Refused::of(what)(error.into()))?;
+            .map_err(|error| Error::during(what)(error.into()))?;
         let copied = [&copied_bytes.to_be_bytes()[..], &[COPY_PACKET, 0]].concat();
         for &group in groups {
-            let ask = |attributes: Attributes| {
-                let [high, low] = group.to_be_bytes();
-                Request {
-                    what: what.into(),
-                    kind: (SUBSYSTEM << 8) | CONFIG,
-                    flags: NLM_F_REQUEST | NLM_F_ACK,
-                    body: [&[libc::AF_UNSPEC as u8, 0, high, low][..], &attributes.0].concat(),
-                }
+            let [high, low] = group.to_be_bytes();
+            let header = [libc::AF_UNSPEC as u8, 0, high, low];
+            let ask = |attributes| {
+                Request::netfilter(what, (SUBSYSTEM << 8) | CONFIG, NLM_F_ACK, header, &attributes)
             };
             let requests = [
                 ask(Attributes::default().bytes(1, &[BIND])),

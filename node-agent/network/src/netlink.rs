@@ -6,6 +6,7 @@
 
 use std::{
     io,
+    net::IpAddr,
     os::fd::{AsFd, BorrowedFd},
     sync::{Arc, LazyLock, mpsc},
     thread,
@@ -13,7 +14,10 @@ use std::{
 };
 
 use libc::NETLINK_NETFILTER;
-use netlink_packet_core::{Emitable as _, NLM_F_ACK, NLM_F_REQUEST};
+use netlink_packet_core::{
+    Emitable as _, NLA_F_NESTED, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkBuffer, NlaBuffer, parse_ip,
+    parse_u32_be,
+};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_sys::{Socket, SocketAddr};
 use nix::sys::socket::{
@@ -22,6 +26,8 @@ use nix::sys::socket::{
 };
 use parking_lot::Mutex;
 use rustix::{buffer::spare_capacity, net::RecvFlags};
+
+use crate::Error;
 
 const HEADER_BYTES: usize = 16;
 /// The size of the receive buffer. It exceeds any reply to our requests (dumps come in pieces of at most 32
@@ -34,9 +40,6 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the kernel may take to free replaced packet rules: a few RCU grace periods.
 const TEARDOWN_TIME: Duration = Duration::from_millis(200);
-
-/// The flag of an attribute type that holds nested attributes.
-const NESTED: u16 = 0x8000;
 
 const NLMSG_ERROR: u16 = 2;
 const NLMSG_DONE: u16 = 3;
@@ -65,6 +68,24 @@ impl Request {
         }
     }
 
+    /// A rtnetlink request that lists all objects of a kind.
+    pub fn dump(what: &str, message: &RouteNetlinkMessage) -> Self {
+        Self {
+            flags: NLM_F_REQUEST | NLM_F_DUMP,
+            ..Self::route(what, 0, message)
+        }
+    }
+
+    /// A netfilter request. `header` is the `struct nfgenmsg`: family, version and resource ID.
+    pub fn netfilter(what: &str, kind: u16, flags: u16, header: [u8; 4], attributes: &Attributes) -> Self {
+        Self {
+            what: what.into(),
+            kind,
+            flags: flags | NLM_F_REQUEST,
+            body: [&header[..], &attributes.0].concat(),
+        }
+    }
+
     fn emit(&self, sequence: u32, buffer: &mut Vec<u8>) {
         // Far below 4 GiB.
         let length = u32::try_from(HEADER_BYTES + self.body.len()).unwrap_or(u32::MAX);
@@ -75,31 +96,6 @@ impl Request {
         buffer.extend(0_u32.to_ne_bytes());
         buffer.extend(&self.body);
         buffer.resize(buffer.len().next_multiple_of(4), 0);
-    }
-}
-
-/// A request the kernel refused.
-#[derive(Debug, thiserror::Error)]
-#[error("{what}")]
-pub(crate) struct Refused {
-    /// The request's description.
-    pub what: String,
-    /// The kernel's answer.
-    #[source]
-    pub source: io::Error,
-}
-
-impl Refused {
-    /// For `map_err`.
-    pub fn of(what: &str) -> impl Fn(io::Error) -> Self + '_ {
-        move |source| Self::new(what, source)
-    }
-
-    fn new(what: &str, source: io::Error) -> Self {
-        Self {
-            what: what.to_owned(),
-            source,
-        }
     }
 }
 
@@ -227,7 +223,7 @@ impl Netlink {
         })
     }
 
-    /// Whether [`Netlink::receive`] waits.
+    /// Sets whether [`Netlink::receive`] returns at once.
     pub fn set_non_blocking(&self, yes: bool) -> io::Result<()> {
         self.socket.set_nonblocking(yes)
     }
@@ -238,7 +234,7 @@ impl Netlink {
         &mut self,
         requests: &[Request],
         harmless: impl Fn(&io::Error) -> bool,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), Error> {
         let Some(last) = requests.last() else {
             return Ok(());
         };
@@ -252,7 +248,7 @@ impl Netlink {
         }
         self.socket
             .send(&buffer, 0)
-            .map_err(|error| Refused::new(&last.what, error))?;
+            .map_err(|error| Error::new(&last.what, error))?;
         let mut waiting = requests
             .iter()
             .filter(|request| request.flags & NLM_F_ACK != 0)
@@ -261,9 +257,9 @@ impl Netlink {
         let deadline = Instant::now() + REPLY_TIMEOUT;
         while waiting > 0 {
             if Instant::now() > deadline {
-                return Err(Refused::new(&last.what, io::ErrorKind::TimedOut.into()));
+                return Err(Error::new(&last.what, io::ErrorKind::TimedOut.into()));
             }
-            for reply in self.receive().map_err(|error| Refused::new(&last.what, error))? {
+            for reply in self.receive().map_err(|error| Error::new(&last.what, error))? {
                 let Some(index) = reply.sequence.checked_sub(first) else {
                     continue;
                 };
@@ -274,7 +270,7 @@ impl Netlink {
                 waiting -= usize::from(answered);
                 let refusal = error_of(&reply).filter(|error| !harmless(error));
                 if let (Some(error), Ok(())) = (refusal, &outcome) {
-                    outcome = Err(Refused::new(&request.what, error));
+                    outcome = Err(Error::new(&request.what, error));
                     if !answered {
                         // The whole batch was refused, and no other answer may come.
                         return outcome;
@@ -325,21 +321,14 @@ impl Netlink {
         rustix::net::recv(&self.socket, spare_capacity(&mut buffer), RecvFlags::empty())?;
         let mut rest = buffer.as_slice();
         let mut replies = Vec::new();
-        while let Some((header, _)) = rest.split_first_chunk::<HEADER_BYTES>() {
-            let field =
-                |at: usize| u32::from_ne_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
-            let length = field(0) as usize;
-            let Some(body) = rest.get(HEADER_BYTES..length) else {
-                return Err(io::Error::new(
-                    io::ErrorKind::InvalidData,
-                    "truncated netlink response",
-                ));
-            };
-            let kind = u16::from_ne_bytes([header[4], header[5]]);
+        while rest.len() >= HEADER_BYTES {
+            let message = NetlinkBuffer::new(rest)
+                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+            let length = message.length() as usize;
             replies.push(Reply {
-                kind,
-                sequence: field(8),
-                body: body.to_vec(),
+                kind: message.message_type(),
+                sequence: message.sequence_number(),
+                body: rest[HEADER_BYTES..length].to_vec(),
             });
             rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
         }
@@ -384,19 +373,20 @@ impl Attributes {
 
     /// Adds nested attributes.
     pub fn nest(self, kind: u16, inner: Self) -> Self {
-        self.bytes(kind | NESTED, &inner.0)
+        self.bytes(kind | NLA_F_NESTED, &inner.0)
     }
 }
 
 /// Returns the types and values of a row of attributes, up to the first truncated one.
 pub(crate) fn attributes(mut row: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
-        let (header, _) = row.split_first_chunk::<4>()?;
-        let length = usize::from(u16::from_ne_bytes([header[0], header[1]]));
-        let kind = u16::from_ne_bytes([header[2], header[3]]) & 0x3fff;
-        let value = row.get(4..length)?;
-        row = row.get(length.next_multiple_of(4)..).unwrap_or_default();
-        Some((kind, value))
+        if row.is_empty() {
+            return None;
+        }
+        let attribute = NlaBuffer::new(row).ok()?;
+        let length = usize::from(attribute.length()).next_multiple_of(4);
+        row = row.get(length..).unwrap_or_default();
+        Some((attribute.kind_bare(), attribute.value()))
     })
 }
 
@@ -409,7 +399,18 @@ pub(crate) fn attribute(row: &[u8], wanted: u16) -> Option<&[u8]> {
 
 /// A number of 32 bits in network order.
 pub(crate) fn number(value: &[u8]) -> Option<u32> {
-    value.first_chunk().map(|bytes| u32::from_be_bytes(*bytes))
+    parse_u32_be(value).ok()
+}
+
+/// The value of the first attribute of this type, as a NUL-terminated string.
+pub(crate) fn text(row: &[u8], kind: u16) -> Option<String> {
+    let text = String::from_utf8_lossy(attribute(row, kind)?);
+    Some(text.trim_end_matches('\0').to_owned())
+}
+
+/// The value of the first attribute of this type, as an IP address of either family.
+pub(crate) fn ip_address(row: &[u8], kind: u16) -> Option<IpAddr> {
+    parse_ip(attribute(row, kind)?).ok()
 }
 
 #[cfg(test)]

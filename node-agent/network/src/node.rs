@@ -14,12 +14,13 @@ use ipnet::{IpNet, Ipv6Net};
 use netlink_packet_route::{address::AddressScope, route::RouteType};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use skiff_netns_proxy::netns::Namespace;
+use skiff_support::absence::if_present;
 use tracing::{info, warn};
 
 use crate::{
-    Config, GATEWAY, LINK_LOCAL, POD_PORTS, PodAddress,
+    Config, Error, GATEWAY, LINK_LOCAL, POD_PORTS, PodAddress,
     link::{self, LOCAL, LOOPBACK, Route},
-    netlink::{Refused, Request},
+    netlink::Request,
     nftables::{self, Chain, Family, Hook, Rule, Table},
 };
 
@@ -65,10 +66,8 @@ pub(crate) fn is_kept(dir: &Path) -> io::Result<bool> {
 }
 
 fn open_kept(path: &Path) -> io::Result<Option<OwnedFd>> {
-    let file = match File::open(path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
+    let Some(file) = if_present(File::open(path))? else {
+        return Ok(None);
     };
     let kind = rustix::fs::fstatfs(&file)?.f_type;
     Ok((kind == NSFS_MAGIC).then(|| file.into()))
@@ -79,14 +78,11 @@ pub(crate) fn forget(path: &Path) -> io::Result<()> {
     while open_kept(path)?.is_some() {
         umount2(path, MntFlags::MNT_DETACH)?;
     }
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    if_present(fs::remove_file(path)).map(drop)
 }
 
 /// Sets the IPv4 sysctls without which the calling thread's namespace cannot be the node's.
-pub(crate) fn set_sysctls() -> Result<(), Refused> {
+pub(crate) fn set_sysctls() -> Result<(), Error> {
     let pod_ports = format!("{}-{}", POD_PORTS.start(), POD_PORTS.end());
     let settings = [
         ("ipv4/ip_forward", "1"),
@@ -114,13 +110,13 @@ pub(crate) fn set_sysctls() -> Result<(), Refused> {
         ("ipv4/tcp_tw_reuse", "1"),
     ];
     for (name, value) in settings {
-        link::sysctl(name, value).map_err(Refused::of("set up the node namespace"))?;
+        link::sysctl(name, value).map_err(Error::during("set up the node namespace"))?;
     }
     Ok(())
 }
 
 /// Sets the calling thread's namespace up as the node's. Idempotent.
-pub(crate) fn set_up(config: &Config, node: PodAddress) -> Result<(), Refused> {
+pub(crate) fn set_up(config: &Config, node: PodAddress) -> Result<(), Error> {
     set_sysctls()?;
     match config.pod_cidr.v6 {
         Some(_) => set_up_ipv6()?,
@@ -172,7 +168,7 @@ pub(crate) fn unreachable(range: IpNet) -> Route {
 }
 
 fn own_address(address: IpAddr) -> Request {
-    let length = if address.is_ipv4() { 32 } else { 128 };
+    let length = IpNet::from(address).prefix_len();
     link::add_address(LOOPBACK, address, length, AddressScope::Universe)
 }
 
@@ -182,7 +178,7 @@ const MULTICAST: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xff00, 0, 0, 0, 0,
 const GUARD: &str = "skiff-guard";
 
 /// Sets up IPv6 in the node namespace. IPv6 has no `rp_filter`, so an nftables rule does that job.
-fn set_up_ipv6() -> Result<(), Refused> {
+fn set_up_ipv6() -> Result<(), Error> {
     link::use_given_ipv6()?;
     let settings = [
         ("ipv6/conf/all/disable_ipv6", "0"),
@@ -191,7 +187,7 @@ fn set_up_ipv6() -> Result<(), Refused> {
         ("ipv6/ip_nonlocal_bind", "1"),
     ];
     for (name, value) in settings {
-        link::sysctl(name, value).map_err(Refused::of("set up IPv6 in the node namespace"))?;
+        link::sysctl(name, value).map_err(Error::during("set up IPv6 in the node namespace"))?;
     }
     // Neighbour discovery uses link-local addresses. Any other packet from such an address is dropped: it
     // would pass for an outsider's, to which no policy applies.
@@ -201,10 +197,9 @@ fn set_up_ipv6() -> Result<(), Refused> {
         Rule::new().from(LINK_LOCAL).drop(),
         Rule::new().fails_reverse_path().drop(),
     ];
-    nftables::replace(&[Table {
-        name: GUARD,
-        family: Family::V6,
-        sets: Vec::new(),
-        chains: vec![Chain::at(Hook::Raw, "prerouting", guard)],
-    }])
+    nftables::replace(&[Table::new(
+        GUARD,
+        Family::V6,
+        vec![Chain::at(Hook::Raw, "prerouting", guard)],
+    )])
 }

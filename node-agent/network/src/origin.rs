@@ -14,11 +14,7 @@ use parking_lot::Mutex;
 use skiff_netns_proxy::source::Origin;
 use tracing::warn;
 
-use crate::{
-    PodNetwork, link,
-    netlink::{Netlink, Refused},
-    routes,
-};
+use crate::{Error, PodNetwork, link, netlink::Netlink, routes};
 
 /// The least time between two warnings about forged addresses, which any stranger can send.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
@@ -31,9 +27,9 @@ pub(crate) struct HostNeighbours {
 
 impl HostNeighbours {
     /// Opens a socket in the calling thread's namespace, the host's.
-    pub fn open() -> Result<Self, Refused> {
+    pub fn open() -> Result<Self, Error> {
         Ok(Self {
-            netlink: Mutex::new(link::open().map_err(Refused::of("open netlink"))?),
+            netlink: Mutex::new(link::open().map_err(Error::during("open netlink"))?),
             warned: Mutex::default(),
         })
     }

@@ -208,7 +208,7 @@ impl PodNetwork {
                 .filter_map(|end| tunnel::path_mtu(end).ok())
                 .min()
         });
-        let found = found.await.map_err(Error::of("find the MTU"))?;
+        let found = found.await.map_err(Error::during("find the MTU"))?;
         // Without a route to any of the hosts, Ethernet's MTU is assumed.
         let path_mtu = found.unwrap_or(1500).min(65_000);
         let smallest = match self.config.pod_cidr.v6 {

@@ -15,10 +15,11 @@ use netlink_packet_route::address::AddressScope;
 use skiff_netns_proxy::netns::Namespace;
 
 use crate::{
-    GATEWAY, GATEWAY_V6, PodAddress, aliases,
+    Error, GATEWAY, GATEWAY_V6, PodAddress, aliases,
     link::{self, Interface, LOOPBACK, Route, Segments},
-    netlink::{Refused, Request},
+    netlink::Request,
     nftables::Family,
+    run_in,
 };
 
 /// The pod's interface, as pods know it.
@@ -67,46 +68,42 @@ pub(crate) async fn connect(
     address: PodAddress,
     wire: LinkSettings,
     extras: Extras,
-) -> Result<(), Refused> {
+) -> Result<(), Error> {
     let own_sysctls = extras.own_sysctls;
     let name = veth_name(address.v4);
-    let run = Refused::of("enter a namespace");
-    let id = pod.id().map_err(Refused::of("identify the pod's namespace"))?;
+    let id = pod.id().map_err(Error::during("identify the pod's namespace"))?;
     let connected = format!("connected to {id}");
     let outside = find_node_end(node, address.v4).await?;
     if outside.is_some_and(|outside| outside.alias.as_ref() == Some(&connected)) {
         set_wire(node, pod, address.v4, wire).await?;
     } else {
-        pod.run(move || prepare(address, &own_sysctls.already_set))
-            .await
-            .map_err(&run)??;
+        run_in(pod, move || prepare(address, &own_sysctls.already_set)).await?;
         create(node, node_address, pod, address, wire).await?;
         if extras.has_aliases {
-            pod.run(move || aliases::install_in_pod(address.v4))
-                .await
-                .map_err(&run)??;
+            run_in(pod, move || aliases::install_in_pod(address.v4)).await?;
         }
         for (name, value) in own_sysctls.of_interfaces {
             let written = pod.run(move || link::sysctl(&name, &value)).await;
             written
                 .flatten()
-                .map_err(Refused::of("set a sysctl of the pod"))?;
+                .map_err(Error::during("set a sysctl of the pod"))?;
         }
     }
-    node.run(move || link::ensure(&[link::set_alias(link::index_of(&name)?, &connected)]))
-        .await
-        .map_err(&run)?
+    run_in(node, move || {
+        link::ensure(&[link::set_alias(link::index_of(&name)?, &connected)])
+    })
+    .await
 }
 
 /// Returns the node's end of the veth pair of the pod with this address.
-async fn find_node_end(node: &Namespace, address: Ipv4Addr) -> Result<Option<Interface>, Refused> {
+async fn find_node_end(node: &Namespace, address: Ipv4Addr) -> Result<Option<Interface>, Error> {
     let found = node.run(move || link::find(&veth_name(address))).await;
-    found.flatten().map_err(Refused::of("find the pod's interface"))
+    found.flatten().map_err(Error::during("find the pod's interface"))
 }
 
 /// Returns the other end of a veth pair if it is in the calling thread's namespace, whatever its name.
-fn find_peer(outside: &Interface) -> Result<Option<Interface>, Refused> {
-    let all = link::list().map_err(Refused::of("inspect the pod's namespace"))?;
+fn find_peer(outside: &Interface) -> Result<Option<Interface>, Error> {
+    let all = link::list().map_err(Error::during("inspect the pod's namespace"))?;
     let is_peer =
         |inside: &Interface| inside.peer == Some(outside.index) && outside.peer == Some(inside.index);
     Ok(all.into_iter().find(is_peer))
@@ -119,18 +116,17 @@ async fn create(
     pod: &Arc<Namespace>,
     address: PodAddress,
     wire: LinkSettings,
-) -> Result<(), Refused> {
+) -> Result<(), Error> {
     let name = veth_name(address.v4);
-    let run = Refused::of("enter a namespace");
     // The pod's namespace by descriptor; the pod's thread may be elsewhere by then.
     let target: OwnedFd = pod
         .as_fd()
         .try_clone_to_owned()
-        .map_err(Refused::of("keep the pod's namespace"))?;
+        .map_err(Error::during("keep the pod's namespace"))?;
     let outside = name.clone();
-    node.run(move || {
+    run_in(node, move || {
         link::delete(&outside)?;
-        link::ensure(&[link::add_veth(&outside, INTERFACE, target.as_fd())])?;
+        link::ensure(&[link::add_veth(&outside, 0, INTERFACE, target.as_fd())])?;
         let index = link::index_of(&outside)?;
         let mut requests = vec![link::set_alias(index, CONNECTING)];
         requests.extend(routes_to_pod(index, node_address, address));
@@ -139,19 +135,17 @@ async fn create(
         link::set_segments(index, Segments::Large);
         Ok(())
     })
-    .await
-    .map_err(&run)??;
-    pod.run(move || {
+    .await?;
+    run_in(pod, move || {
         let index = link::index_of(INTERFACE)?;
         let mut requests = vec![link::set_up(index)];
         requests.extend(address.all().flat_map(|address| routes_of_pod(index, address)));
         requests.extend(wire.mtu.map(|mtu| link::set_mtu(index, mtu)));
         link::ensure(&requests)?;
         link::set_segments(index, wire.segments);
-        Ok::<(), Refused>(())
+        Ok(())
     })
-    .await
-    .map_err(&run)??;
+    .await?;
     link::wait_until_running(node, &name).await?;
     if let Some(v6) = address.v6 {
         link::wait_until_local(pod, v6).await;
@@ -220,15 +214,14 @@ pub(crate) async fn set_wire(
     pod: &Namespace,
     address: Ipv4Addr,
     wire: LinkSettings,
-) -> Result<(), Refused> {
-    let run = Refused::of("enter a namespace");
+) -> Result<(), Error> {
     let Some(outside) = find_node_end(node, address).await? else {
         return Ok(());
     };
     let set_mtu = move |index: u32| link::ensure(wire.mtu.map(|mtu| link::set_mtu(index, mtu)).as_slice());
     let index = outside.index;
     // The node's end has the MTU that the pod's end was last given, so it changes last.
-    pod.run(move || {
+    run_in(pod, move || {
         let Some(inside) = find_peer(&outside)? else {
             return Ok(());
         };
@@ -236,21 +229,20 @@ pub(crate) async fn set_wire(
         if inside.mtu == outside.mtu {
             set_mtu(inside.index)?;
         }
-        Ok::<(), Refused>(())
+        Ok(())
     })
-    .await
-    .map_err(&run)??;
-    node.run(move || set_mtu(index)).await.map_err(&run)?
+    .await?;
+    run_in(node, move || set_mtu(index)).await
 }
 
 /// Removes the pod's veth pair from the node namespace (and so from the pod's). Idempotent.
-pub(crate) async fn disconnect(node: &Namespace, address: Ipv4Addr) -> Result<(), Refused> {
+pub(crate) async fn disconnect(node: &Namespace, address: Ipv4Addr) -> Result<(), Error> {
     link::delete_concurrently(node, veth_name(address)).await
 }
 
 /// Prepares the calling thread's namespace, a pod's, for a new interface. The sysctls that the pod has set
 /// itself stay.
-fn prepare(address: PodAddress, own_sysctls: &[String]) -> Result<(), Refused> {
+fn prepare(address: PodAddress, own_sysctls: &[String]) -> Result<(), Error> {
     const PING_GROUPS: &str = "ipv4/ping_group_range";
     link::delete(INTERFACE)?;
     let is_own = |name: &str| own_sysctls.iter().any(|own| own == name);

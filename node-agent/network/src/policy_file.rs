@@ -11,8 +11,8 @@ use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use skiff_support::AtomicFile;
 use skiff_support::versioned::Format;
+use skiff_support::{AtomicFile, absence::if_present};
 use tracing::error;
 
 use crate::policy::{PodRules, Rules};
@@ -64,10 +64,8 @@ impl RulesFile {
             // The unreadable file is moved only after the write, so that after a failed write it still makes
             // the next agent fail closed.
             if self.is_unreadable.load(Relaxed) {
-                match fs::rename(&self.path, self.path.with_file_name(UNREADABLE)) {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                    _ => self.is_unreadable.store(false, Relaxed),
-                }
+                if_present(fs::rename(&self.path, self.path.with_file_name(UNREADABLE)))?;
+                self.is_unreadable.store(false, Relaxed);
             }
             Ok(())
         })

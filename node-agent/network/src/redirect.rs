@@ -12,8 +12,8 @@ use skiff_netns_proxy::Protocol;
 
 use crate::{
     Error, PodNetwork,
-    netlink::Refused,
     nftables::{self, Chain, Family, Hook, Rule, Table},
+    run_in,
     translate::protocol_number,
 };
 
@@ -54,19 +54,19 @@ impl PodNetwork {
         if installed.as_ref() == Some(&wanted) {
             return Ok(());
         }
-        let failed = Error::of("redirect a pod's connections to outside addresses");
+        let failed = Error::during("redirect a pod's connections to outside addresses");
         std::fs::write(self.config.dir.join(MARK_FILE), "").map_err(failed)?;
         *installed = None;
         let netns = pod.namespace.as_fd().try_clone_to_owned().map_err(failed)?;
         let namespace = self.builders.namespace("redirects", netns);
         let families = self.config.families();
         let redirects = wanted.clone();
-        let install = move || {
+        run_in(&namespace, move || {
             families
                 .iter()
                 .try_for_each(|family| install(*family, &redirects))
-        };
-        namespace.run(install).await.map_err(failed)??;
+        })
+        .await?;
         *installed = Some(wanted);
         Ok(())
     }
@@ -82,7 +82,7 @@ impl PodNetwork {
 }
 
 /// Replaces the table of a family in the calling thread's namespace.
-fn install(family: Family, redirects: &[Redirect]) -> Result<(), Refused> {
+fn install(family: Family, redirects: &[Redirect]) -> Result<(), Error> {
     let of_family = redirects
         .iter()
         .filter(|redirect| Family::of(redirect.to) == family);
@@ -97,10 +97,9 @@ fn install(family: Family, redirects: &[Redirect]) -> Result<(), Refused> {
     if rules.is_empty() {
         return nftables::remove(TABLE, family);
     }
-    nftables::replace(&[Table {
-        name: TABLE,
+    nftables::replace(&[Table::new(
+        TABLE,
         family,
-        sets: Vec::new(),
-        chains: vec![Chain::at(Hook::LateOutputNat, "output", rules)],
-    }])
+        vec![Chain::at(Hook::LateOutputNat, "output", rules)],
+    )])
 }

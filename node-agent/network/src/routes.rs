@@ -1,14 +1,9 @@
 //! The networks that the host itself uses, read from its routing tables. Pods cannot reach those that overlap
 //! the cluster's ranges.
 
-use std::{
-    collections::HashMap,
-    fmt, io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
-};
+use std::{collections::HashMap, fmt, io, net::IpAddr};
 
 use ipnet::IpNet;
-use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST};
 use netlink_packet_route::{
     RouteNetlinkMessage,
     route::{RouteFlags, RouteMessage},
@@ -16,7 +11,7 @@ use netlink_packet_route::{
 
 use crate::{
     DualRange, egress, link,
-    netlink::{Netlink, Request, attribute},
+    netlink::{Netlink, Request, attribute, ip_address},
 };
 
 /// Size of `struct rtmsg`.
@@ -86,8 +81,7 @@ impl HostRoutes {
         let interfaces = link::list()?.into_iter();
         let names: HashMap<u32, String> = interfaces.map(|link| (link.index, link.name)).collect();
         let all = RouteNetlinkMessage::GetRoute(RouteMessage::default());
-        let mut request = Request::route("list routes", 0, &all);
-        request.flags = NLM_F_REQUEST | NLM_F_DUMP;
+        let request = Request::dump("list routes", &all);
         let mut routes = Self::default();
         link::open()?.query_each(&request, |reply| {
             routes.add(&reply.body, &names);
@@ -106,23 +100,17 @@ impl HostRoutes {
             None => None,
         };
         let is_ours = interface.is_some_and(|name| egress::is_own_name(name));
-        if is_ours || ![libc::RTN_UNICAST, libc::RTN_LOCAL].contains(&kind) {
+        let is_ip = [libc::AF_INET, libc::AF_INET6].contains(&family.into());
+        if is_ours || !is_ip || ![libc::RTN_UNICAST, libc::RTN_LOCAL].contains(&kind) {
             return None;
         }
-        let address = |kind| -> Option<IpAddr> {
-            let bytes = attribute(attributes, kind)?;
-            match family.into() {
-                libc::AF_INET => Some(Ipv4Addr::from(<[u8; 4]>::try_from(bytes).ok()?).into()),
-                libc::AF_INET6 => Some(Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?).into()),
-                _ => None,
-            }
-        };
         let is_default = prefix < MIN_PREFIX_LEN;
         self.has_default |= is_default && i32::from(family) == libc::AF_INET;
-        let destination = address(libc::RTA_DST).filter(|_| !is_default);
-        let destination = destination.and_then(|address| IpNet::new(address, prefix).ok());
-        let gateway = address(libc::RTA_GATEWAY).filter(|_| is_default);
-        let range = destination.or(gateway.map(IpNet::from))?;
+        let range = if is_default {
+            ip_address(attributes, libc::RTA_GATEWAY)?.into()
+        } else {
+            IpNet::new(ip_address(attributes, libc::RTA_DST)?, prefix).ok()?
+        };
         let interface = interface.cloned();
         self.networks.push(HostNetwork { range, interface });
         Some(())

@@ -16,7 +16,7 @@ use parking_lot::RwLock;
 use skiff_netns_proxy::netns::Namespace;
 use skiff_support::AtomicFile;
 
-use crate::{Error, HostRoutes, PodNetwork, egress::host, nftables, node, pod};
+use crate::{Error, HostRoutes, PodNetwork, egress::host, nftables, node, pod, run_in};
 
 /// The name of the routes file, which has lines of `host CIDR`, then of `cluster CIDR`. Pods that an earlier
 /// release started read it too.
@@ -47,7 +47,7 @@ impl PodNetwork {
     pub async fn attach_host(&self) -> Result<(), Error> {
         let changing = self.stand_in.changing.lock().await;
         if self.stand_in.namespace.get().is_none() {
-            let failed = Error::of("create the namespace for hostNetwork pods");
+            let failed = Error::during("create the namespace for hostNetwork pods");
             let kept = node::find_or_create("stand-in", &self.config.dir.join(NAMESPACE));
             let kept = kept
                 .and_then(|kept| kept.as_fd().try_clone_to_owned())
@@ -56,7 +56,7 @@ impl PodNetwork {
             let own = host::address(&self.config);
             let close =
                 move || nftables::replace(&own.all().map(host::inbound_drop_table).collect::<Vec<_>>());
-            self.node.run(close).await.map_err(failed)??;
+            run_in(&self.node, close).await?;
             pod::connect(
                 &self.node,
                 self.node_address,
@@ -91,7 +91,7 @@ impl PodNetwork {
         if self.stand_in.namespace.get().is_none() {
             return Ok(());
         }
-        let failed = Error::of("write the routes of hostNetwork pods");
+        let failed = Error::during("write the routes of hostNetwork pods");
         let cluster = self.cluster_networks();
         let host = self
             .host

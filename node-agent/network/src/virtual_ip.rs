@@ -44,9 +44,10 @@ impl From<crate::Error> for Error {
 /// # Errors
 /// See [`Error`](enum@Error).
 pub fn check(address: Ipv4Addr) -> Result<(), Error> {
-    let all = announce::addresses().map_err(crate::Error::of("list this machine's addresses"))?;
-    skiff_sys::net::packet_socket(choose_interface(&all, address)?, libc::ETH_P_IP as u16)
-        .map_err(crate::Error::of("open a packet socket, which needs CAP_NET_RAW"))?;
+    let all = announce::addresses().map_err(crate::Error::during("list this machine's addresses"))?;
+    skiff_sys::net::packet_socket(choose_interface(&all, address)?, libc::ETH_P_IP as u16).map_err(
+        crate::Error::during("open a packet socket, which needs CAP_NET_RAW"),
+    )?;
     Ok(())
 }
 

@@ -253,7 +253,7 @@ impl Call<'_> {
             return None;
         }
         let balancer = &self.group.balancer;
-        let preferred = self.preferred.filter(|_| tried.is_empty());
+        let preferred = if tried.is_empty() { self.preferred } else { None };
         let hashed = self.hash.map(|hash| self.group.endpoints_for(hash));
         let hashed = hashed.into_iter().flatten().take(MAX_HASHED);
         let mut wanted = preferred

@@ -92,7 +92,10 @@ impl Activity {
     /// Returns the body length of the request with this number, counted from 1, unless a pipelined one has
     /// followed it.
     pub fn body_length(&self, number: u64) -> Option<u64> {
-        self.body_length.filter(|_| number == self.requests)
+        if number != self.requests {
+            return None;
+        }
+        self.body_length
     }
 
     /// Counts bytes read from the socket. `has_written` tells whether the proxy has sent anything since the
@@ -150,7 +153,8 @@ impl OpenRequest {
         activity.is_http2 = request.version() == Version::HTTP_2;
         activity.may_be_sending = !activity.is_http2 && !request.body().is_end_stream();
         let is_framed = !activity.is_http2 && !request.headers().contains_key(UPGRADE);
-        activity.body_length = request.body().size_hint().exact().filter(|_| is_framed);
+        let length = request.body().size_hint().exact();
+        activity.body_length = if is_framed { length } else { None };
         if !activity.is_http2 {
             activity.account.settle(client.memory());
         }

@@ -37,9 +37,12 @@ pub(super) async fn serve(
         let local = SocketAddr::new(local.ip().to_canonical(), local.port());
         let withheld = &worker.proxy.config.withheld;
         let is_withheld = withheld.refuses(None, skiff_netns_proxy::Protocol::Tcp, || Ok(local));
-        let Some(transport) = worker.proxy.ports.transport(local).filter(|_| !is_withheld) else {
-            abort(&stream);
-            return Ok(());
+        let transport = match worker.proxy.ports.transport(local) {
+            Some(transport) if !is_withheld => transport,
+            _ => {
+                abort(&stream);
+                return Ok(());
+            }
         };
         let proxy = &worker.proxy;
         let sender = remote.ip().to_canonical();

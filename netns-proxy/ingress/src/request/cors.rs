@@ -58,7 +58,8 @@ pub(super) fn headers(
         return headers;
     }
     let has_lists = is_preflight || cors.is_nginx;
-    let list = |allowed: &Option<HeaderValue>, asked| match allowed.as_ref().filter(|_| has_lists)? {
+    let list = |allowed: &Option<HeaderValue>, asked| match allowed.as_ref()? {
+        _ if !has_lists => None,
         any if any == "*" && !cors.is_nginx => request.get::<HeaderName>(asked).cloned(),
         listed => Some(listed.clone()),
     };

@@ -64,7 +64,8 @@ pub(super) fn answer(exchange: &mut Exchange, facts: &Facts, head: &Parts) -> Re
                 let (status, given_port) = redirect.status_and_port(&facts.method);
                 // A client that named another port came through a forwarded one.
                 let https_port = client.proxy().ports.ingress_ports.load().https;
-                let port = given_port.or(https_port.filter(|_| facts.named_port() == Some(facts.port)));
+                let is_direct = facts.named_port() == Some(facts.port);
+                let port = given_port.or(if is_direct { https_port } else { None });
                 (
                     status,
                     url::absolute(request, true, &facts.host(), port, facts.target())?,

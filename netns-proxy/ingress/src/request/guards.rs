@@ -82,7 +82,7 @@ pub(super) async fn authenticate(
         return Ok(());
     };
     let mut challenge = None;
-    if let Some(basic) = guards.basic.as_ref().filter(|_| is_due) {
+    if is_due && let Some(basic) = &guards.basic {
         if has_password(basic, &head.headers, exchange.target.route.namespace()).await {
             is_due = !guards.satisfy_any;
         } else if guards.satisfy_any && guards.external.is_some() {
@@ -92,7 +92,7 @@ pub(super) async fn authenticate(
         }
     }
     let mut granted = HeaderMap::new();
-    if let Some(external) = guards.external.as_ref().filter(|_| is_due) {
+    if is_due && let Some(external) = &guards.external {
         granted = external_auth::ask(exchange, external, facts, head)
             .await
             .map_err(|mut answer| {
@@ -123,10 +123,10 @@ pub(super) async fn authenticate(
 async fn has_password(basic: &BasicAuth, headers: &HeaderMap, namespace: &str) -> bool {
     let credentials = || {
         let (scheme, encoded) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-        let mut user = BASE64_STANDARD
-            .decode(encoded.trim())
-            .ok()
-            .filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+        if !scheme.eq_ignore_ascii_case("basic") {
+            return None;
+        }
+        let mut user = BASE64_STANDARD.decode(encoded.trim()).ok()?;
         let password = user.split_off(user.iter().position(|byte| *byte == b':')? + 1);
         user.pop();
         Some((user, password))

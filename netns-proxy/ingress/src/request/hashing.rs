@@ -10,7 +10,7 @@ use crate::refusal::Refusal;
 /// lacks counts as empty.
 pub(super) fn hash(exchange: &Exchange, facts: &Facts, headers: &HeaderMap) -> Result<Option<u64>, Refusal> {
     let rule = exchange.rule();
-    let Some(key) = rule.hash_key.as_ref().filter(|_| rule.affinity.is_none()) else {
+    let (Some(key), None) = (&rule.hash_key, &rule.affinity) else {
         return Ok(None);
     };
     let mut digest = Sha256::new_with_prefix(&*url::expand(&exchange.request, &key.template, facts, None)?);
@@ -18,7 +18,7 @@ pub(super) fn hash(exchange: &Exchange, facts: &Facts, headers: &HeaderMap) -> R
         digest.update(parameter(facts.uri.query().unwrap_or_default(), name));
     }
     for field in &key.fields {
-        digest.update(field.of(headers).unwrap_or_default());
+        digest.update(field.value_in(headers).unwrap_or_default());
     }
     let digest = digest.finalize();
     Ok(digest.first_chunk().copied().map(u64::from_be_bytes))

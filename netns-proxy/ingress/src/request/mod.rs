@@ -34,7 +34,6 @@ use self::{
     exchange::Exchange,
     facts::Facts,
     response::{Answer, ResponseBody},
-    text::Text,
 };
 use crate::{
     Fault,
@@ -89,7 +88,8 @@ pub(crate) async fn handle(
     };
 
     target.fetch_endpoints().await;
-    let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| facts.is_upgrade);
+    let upgrade = head.extensions.remove::<OnUpgrade>();
+    let upgrade = if facts.is_upgrade { upgrade } else { None };
     if open.is_title_case() {
         // The only extension left is hyper's costly record of the names' case, which would change nothing.
         head.extensions = Extensions::new();
@@ -153,7 +153,11 @@ fn prepare(client: &Client, head: &mut Parts, body: &RequestBody) -> Result<Fact
     if head.uri.authority().is_some() {
         head.uri = url::target(head.uri.path().to_owned(), head.uri.query())?;
     }
-    let protocol = headers::requested_upgrade(head).filter(|_| body.is_end_stream());
+    let protocol = if body.is_end_stream() {
+        headers::requested_upgrade(head)
+    } else {
+        None
+    };
     let is_upgrade = protocol.is_some();
     let had_length = head.headers.remove(CONTENT_LENGTH).is_some();
     let trusted = &client.proxy().config.trusted_proxies;

@@ -132,7 +132,8 @@ mod tests {
         };
         let passed = |owner, client: &str, at| {
             (0..20)
-                .filter(|_| limiter.admit(owner, &limits, client.parse().unwrap(), at).is_ok())
+                .map(|_| limiter.admit(owner, &limits, client.parse().unwrap(), at))
+                .filter(Result::is_ok)
                 .count()
         };
         assert_eq!(passed("a", "2001:db8::1", start), 6);

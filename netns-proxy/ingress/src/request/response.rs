@@ -62,9 +62,8 @@ impl Answer {
 
     pub fn into_response(self, is_head: bool) -> Response<ResponseBody> {
         // hyper omits the body of a HEAD response only for HTTP/1.
-        let mut response = Response::new(ResponseBody::Local(
-            self.text.filter(|_| !is_head).map(Bytes::from),
-        ));
+        let text = if is_head { None } else { self.text };
+        let mut response = Response::new(ResponseBody::Local(text.map(Bytes::from)));
         *response.status_mut() = self.status;
         response.headers_mut().extend(self.headers);
         response

@@ -197,7 +197,10 @@ pub(super) fn location<'a>(
     } else {
         facts.named_port()
     };
-    let port = redirect.port.or(kept_port.filter(|_| redirect.https.is_none()));
+    let port = match redirect.https {
+        Some(_) => redirect.port,
+        None => redirect.port.or(kept_port),
+    };
     absolute(
         request,
         redirect.https.unwrap_or(facts.origin.is_https),

@@ -261,7 +261,7 @@ fn rank(route: &Route) -> (usize, Option<&str>, bool, usize, usize) {
     let text = route.pattern().map(Pattern::as_str);
     (
         text.map_or(0, str::len),
-        text.filter(|_| route.kind.is_none()),
+        if route.kind.is_none() { text } else { None },
         method.is_some(),
         headers.len(),
         query.len(),

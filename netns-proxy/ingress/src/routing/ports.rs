@@ -185,7 +185,11 @@ impl Ports {
     /// Returns the IP address of `local` if a site has it for itself.
     pub fn site_address(&self, local: SocketAddr) -> Option<IpAddr> {
         let key = (Some(local.ip()), local.port());
-        key.0.filter(|_| self.sites.load().by_address.contains_key(&key))
+        self.sites
+            .load()
+            .by_address
+            .contains_key(&key)
+            .then_some(local.ip())
     }
 
     fn port<'a>(&'a self, sites: &'a Sites, local: SocketAddr) -> Option<Port<'a>> {

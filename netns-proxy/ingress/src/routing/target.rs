@@ -100,7 +100,7 @@ impl Target {
             .and_then(|affinity| headers::cookie(headers, &affinity.cookie));
         let endpoint = |index: usize| self.groups[index].endpoint_of(token?);
         let overridden = rule.overrides.iter().find(|one| {
-            let value = one.field.of(headers);
+            let value = one.field.value_in(headers);
             value.is_some_and(|value| one.value.matches(value, &Steps::default()))
         });
         let pinned = || {

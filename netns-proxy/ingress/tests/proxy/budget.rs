@@ -133,10 +133,10 @@ impl Connector for Exhausted {
             asked.push(backend);
             asked[0] == backend
         };
-        match is_short {
-            true => Err(io::Error::from_raw_os_error(EMFILE)),
-            false => TcpStream::connect(backend).await.map(Connection::Socket),
+        if is_short {
+            return Err(io::Error::from_raw_os_error(EMFILE));
         }
+        TcpStream::connect(backend).await.map(Connection::Socket)
     }
 }
 

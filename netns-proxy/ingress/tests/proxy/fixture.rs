@@ -66,9 +66,10 @@ impl Connector for Loopback {
             _ => {}
         }
         let stream = TcpStream::connect(backend).await?;
-        Ok(match self.relayed {
-            true => Connection::Stream(Box::new(stream)),
-            false => Connection::Socket(stream),
+        Ok(if self.relayed {
+            Connection::Stream(Box::new(stream))
+        } else {
+            Connection::Socket(stream)
         })
     }
 

@@ -253,14 +253,6 @@ impl Zone {
         service: &str,
         rest: &[&str],
     ) -> Answer {
-        let addresses = || {
-            let of_endpoints = found.endpoints.iter().map(|endpoint| endpoint.address);
-            found
-                .addresses
-                .iter()
-                .copied()
-                .chain(of_endpoints.filter(|_| found.addresses.is_empty()))
-        };
         match rest {
             [] => {
                 if let Some(target) = &found.external_name {
@@ -274,7 +266,9 @@ impl Zone {
                 if kind == RecordType::SRV {
                     return self.answer_srv(name, found, service, None);
                 }
-                answer(kind, addresses().map(|address| address_record(name, address)))
+                let of_endpoints = found.headless_endpoints().iter().map(|endpoint| endpoint.address);
+                let addresses = found.addresses.iter().copied().chain(of_endpoints);
+                answer(kind, addresses.map(|address| address_record(name, address)))
             }
             [protocol @ ("_tcp" | "_udp")] => {
                 if found
@@ -329,14 +323,10 @@ impl Zone {
             .addresses
             .iter()
             .map(|&address| (base.clone(), address, vec![&found.ports[..]]));
-        let of_endpoints = found
-            .endpoints
-            .iter()
-            .filter(|_| found.addresses.is_empty())
-            .filter_map(|endpoint| {
-                let lists = Vec::from_iter(endpoint.ports.iter().map(|list| &**list));
-                Some((name_below(&base, endpoint)?, endpoint.address, lists))
-            });
+        let of_endpoints = found.headless_endpoints().iter().filter_map(|endpoint| {
+            let lists = Vec::from_iter(endpoint.ports.iter().map(|list| &**list));
+            Some((name_below(&base, endpoint)?, endpoint.address, lists))
+        });
         let is_asked = |(port, protocol, _): &&NamedPort| {
             only.is_none_or(|(name, label)| port == name && label_of(*protocol) == label)
         };

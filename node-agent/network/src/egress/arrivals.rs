@@ -15,10 +15,9 @@ use skiff_netns_proxy::{Protocol, netns::Namespace};
 use super::uplink::Names;
 use crate::{
     Error, PodNetwork,
-    netlink::Refused,
-    nftables::{self, Chain, Family, Hook, Rule, Set, Table},
+    nftables::{self, Chain, End, Family, Hook, Rule, Set, Table},
     policy::{AddressRange, merged},
-    run_in_host,
+    run_in,
     translate::protocol_number,
 };
 
@@ -58,7 +57,7 @@ pub(super) async fn replace(
     forwards: Vec<HostForward>,
 ) -> Result<(), Error> {
     let name = format!("{}-arrivals", names.host);
-    run_in_host(host, move || -> Result<(), Refused> {
+    run_in(host, move || {
         for family in [Family::V4, Family::V6] {
             let table = table(&name, family, &forwards);
             if table.chains.iter().any(|chain| !chain.rules.is_empty()) {
@@ -66,7 +65,8 @@ pub(super) async fn replace(
                 continue;
             }
             // A removal waits for an RCU grace period, even if there is nothing to remove.
-            let chains = nftables::chain_names(family, &name).map_err(Refused::of("list nftables chains"))?;
+            let chains =
+                nftables::chain_names(family, &name).map_err(Error::during("list nftables chains"))?;
             if !chains.is_empty() {
                 nftables::remove(&name, family)?;
             }
@@ -97,7 +97,9 @@ fn table<'a>(name: &'a str, family: Family, forwards: &[HostForward]) -> Table<'
         if last_clients.replace(clients) != Some(clients) {
             sets.push(set(format!("clients-{}", sets.len()), family, clients));
         }
-        let admitted = arrives.clone().source_in(family, &sets[sets.len() - 1].name);
+        let admitted = arrives
+            .clone()
+            .address_in(family, End::From, &sets[sets.len() - 1].name);
         rules.extend([admitted.translate_to(forward.to), arrives.drop()]);
     }
     Table {
@@ -116,9 +118,6 @@ fn set(name: String, family: Family, clients: &[RangeInclusive<IpAddr>]) -> Set 
         first: *range.start(),
         last: *range.end(),
     });
-    let ranges = merged(ranges.collect()).into_iter();
-    Set {
-        name,
-        ranges: ranges.map(|range| (range.first, range.last)).collect(),
-    }
+    let ranges = merged(ranges.collect());
+    Set { name, ranges }
 }

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     Error,
     nftables::{self, BaseChain},
-    run_in_host,
+    run_in,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -64,7 +64,7 @@ fn obstacle_in(chains: &[BaseChain]) -> Option<Obstacle> {
 
 /// Looks for an obstacle in the calling thread's namespace, and restores our table if it was flushed.
 fn inspect(masquerade: &Masquerade) -> Result<Option<Obstacle>, Error> {
-    let chains = nftables::base_chains().map_err(Error::of("list nftables chains"))?;
+    let chains = nftables::base_chains().map_err(Error::during("list nftables chains"))?;
     if !masquerade.has_rules_in(&chains) {
         info!("restoring the host's masquerading rules, which were flushed");
         masquerade.write_rules()?;
@@ -75,6 +75,7 @@ fn inspect(masquerade: &Masquerade) -> Result<Option<Obstacle>, Error> {
 
 /// Keeps `status` current until cancelled. With `may_move`, the first obstacle moves egress to sockets, which
 /// this task then owns.
+#[tracing::instrument(name = "firewall watch", skip_all)]
 pub(super) async fn watch(
     masquerade: Masquerade,
     relay: Relay,
@@ -84,7 +85,7 @@ pub(super) async fn watch(
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let ours = masquerade.clone();
-        let obstacle = match run_in_host(&relay.host, move || inspect(&ours)).await {
+        let obstacle = match run_in(&relay.host, move || inspect(&ours)).await {
             Ok(obstacle) => obstacle,
             Err(error) => {
                 warn!(
@@ -94,7 +95,7 @@ pub(super) async fn watch(
                 continue;
             }
         };
-        if let Some(found) = obstacle.as_ref().filter(|_| may_move) {
+        if may_move && let Some(found) = &obstacle {
             may_move = false;
             masquerade.leave_forwarding_on(&relay.host).await;
             match relay.start().await {

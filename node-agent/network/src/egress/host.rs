@@ -18,9 +18,8 @@ use crate::{
     Config, Error, PodAddress,
     address::Addresses,
     link::{self, Route},
-    netlink::Refused,
     nftables::{self, Chain, Family, Hook, Rule, Table},
-    pod, run_in_host, run_in_node,
+    pod, run_in,
 };
 
 /// The name of the nftables table in the node namespace that blocks connections to the host's address among
@@ -42,7 +41,7 @@ pub(super) async fn grant_access(
     names.connect(node, host).await?;
     let own = address(config);
     let of_node = config.pod_cidr.pair(Addresses::new(config.pod_cidr.v4).node());
-    run_in_node(node, move || -> Result<(), Refused> {
+    run_in(node, move || {
         nftables::replace(&own.all().map(inbound_drop_table).collect::<Vec<_>>())?;
         let index = link::index_of(UPLINK)?;
         let mut requests = vec![link::set_up(index)];
@@ -54,7 +53,7 @@ pub(super) async fn grant_access(
     let ranges = config.cluster_cidr.all().zip(config.service_cidr.all());
     let families: Vec<_> = own.all().zip(ranges).collect();
     let name = names.host.clone();
-    run_in_host(host, move || -> Result<(), Refused> {
+    run_in(host, move || {
         let index = link::index_of(&name)?;
         for (own, (pods, services)) in families {
             if own.is_ipv6() {
@@ -78,7 +77,7 @@ pub(super) async fn update_ranges(
     let own = address(config);
     let name = names.host.clone();
     let services: Vec<IpNet> = config.service_cidr.all().collect();
-    run_in_host(host, move || -> Result<(), Refused> {
+    run_in(host, move || {
         let index = link::index_of(&name)?;
         for (own, services) in own.all().zip(services) {
             let is_of_family = |range: &&IpNet| Family::of(range.addr()) == Family::of(own);
@@ -109,30 +108,28 @@ fn route(index: u32, own: IpAddr, range: IpNet) -> Route {
 /// nothing.
 pub(crate) fn inbound_drop_table(own: IpAddr) -> Table<'static> {
     let to_host = Rule::new().to(own).drop();
-    Table {
-        name: TABLE,
-        family: Family::of(own),
-        sets: Vec::new(),
-        chains: vec![Chain::at(Hook::DestinationNat, "prerouting", vec![to_host])],
-    }
+    Table::new(
+        TABLE,
+        Family::of(own),
+        vec![Chain::at(Hook::DestinationNat, "prerouting", vec![to_host])],
+    )
 }
 
 /// Keeps the host from forwarding IPv6 into its interface `name`. Unlike in IPv4, the kernel would forward a
 /// packet from outside that has the host's own address, which every policy admits.
 fn no_forwarding(name: &str) -> Table<'_> {
     let inwards = Rule::new().out_by(name).drop();
-    Table {
+    Table::new(
         name,
-        family: Family::V6,
-        sets: Vec::new(),
-        chains: vec![Chain::at(Hook::Forward, "forward", vec![inwards])],
-    }
+        Family::V6,
+        vec![Chain::at(Hook::Forward, "forward", vec![inwards])],
+    )
 }
 
 /// Routes these ranges of one family from the calling thread's namespace, the host's, to the node. If another
 /// cluster or network has one of them, neither is routed here: otherwise the replies of that cluster's
 /// services would be lost.
-fn route_to_node(index: u32, own: IpAddr, ranges: [IpNet; 2]) -> Result<(), Refused> {
+fn route_to_node(index: u32, own: IpAddr, ranges: [IpNet; 2]) -> Result<(), Error> {
     for range in ranges {
         if link::leads_elsewhere(range.network(), index)? {
             warn!(

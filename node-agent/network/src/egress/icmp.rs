@@ -29,7 +29,7 @@ use crate::{
     Error,
     log::{ECHO_REQUESTS, Log},
     nftables::{self, Chain, Family, Rule, Table},
-    policy, run_in_node,
+    policy, run_in,
     tunnel::offload,
 };
 
@@ -174,25 +174,22 @@ struct EchoRelay {
 
 /// Starts forwarding the echo requests of a family that [`log_requests`] logs.
 pub(super) async fn start(family: Family, relay: &Relay) -> Result<Task, Error> {
-    let opened = run_in_node(&relay.node, move || {
+    let opened = run_in(&relay.node, move || {
         // A trial table shows whether the kernel supports the rule.
-        let tried = Table {
-            name: "skiff-echo",
+        let tried = Table::new(
+            "skiff-echo",
             family,
-            sets: Vec::new(),
-            chains: vec![Chain {
-                name: "shown".into(),
-                hook: None,
-                rules: vec![log_requests(family)],
-            }],
-        };
+            vec![Chain::regular("shown", vec![log_requests(family)])],
+        );
         nftables::replace(std::slice::from_ref(&tried))?;
         nftables::remove(tried.name, family)?;
         Log::open(&[group(family)], MAX_PACKET_BYTES)
     });
     let opened = opened.await?;
     let carrier = Arc::new(EchoRelay {
-        log: opened.watched().map_err(Error::of("watch for echo requests"))?,
+        log: opened
+            .watched()
+            .map_err(Error::during("watch for echo requests"))?,
         node: Arc::clone(&relay.node),
         host: Arc::clone(&relay.host),
         inside: relay.inside.clone(),

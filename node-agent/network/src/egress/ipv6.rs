@@ -50,6 +50,7 @@ impl Ipv6Egress {
         self.relay.hand_over(Family::V6, rules, delivery).await
     }
 
+    #[tracing::instrument(name = "IPv6 egress", skip_all)]
     async fn follow(self, mut has_default_route: bool) {
         let mut ticks = tokio::time::interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -114,10 +114,10 @@ impl Machine {
             .host
             .run(|| MachineRoute::open().map(|route| route.address()))
             .await??;
-        match address == OFFLINE_ADDRESS {
-            true => Ok(aliases::MACHINE.into()),
-            false => Ok(address),
+        if address == OFFLINE_ADDRESS {
+            return Ok(aliases::MACHINE.into());
         }
+        Ok(address)
     }
 
     fn published(&self, protocol: Protocol, to: SocketAddr) -> Option<SocketAddr> {

@@ -13,14 +13,14 @@ use skiff_netns_proxy::netns::Namespace;
 use tracing::warn;
 
 use super::{
-    TABLE, table,
+    table,
     uplink::{Names, UPLINK, is_own_name},
 };
 use crate::{
     Config, Error,
     link::{self, Route},
     nftables::{self, BaseChain, Chain, Family, Hook, Rule, Table},
-    run_in_host, run_in_node,
+    run_in,
     syn::Groups,
 };
 
@@ -71,7 +71,7 @@ impl Masquerade {
     ) -> Result<(), Error> {
         self.names.connect(node, host).await?;
         let ours = self.clone();
-        run_in_host(host, move || -> Result<(), Error> {
+        run_in(host, move || {
             let names = &ours.names;
             let index = link::index_of(&names.host)?;
             link::ensure(&[link::add_address(
@@ -86,8 +86,8 @@ impl Masquerade {
         .await?;
 
         let names = self.names.clone();
-        run_in_node(node, move || route_outbound(UPLINK, &names, hold)).await?;
-        Ok(link::wait_until_running(host, &self.names.host).await?)
+        run_in(node, move || route_outbound(UPLINK, &names, hold)).await?;
+        link::wait_until_running(host, &self.names.host).await
     }
 
     /// Writes our table in the calling thread's namespace, the host's.
@@ -96,15 +96,14 @@ impl Masquerade {
         let ours = Rule::new().from(IpAddr::V4(names.node_address)).masquerade();
         let inwards = || Rule::new().out_by(&names.host);
         let forward = vec![inwards().answers().accept(), inwards().drop()];
-        Ok(nftables::replace(&[Table {
-            name: &names.host,
-            family: Family::V4,
-            sets: Vec::new(),
-            chains: vec![
+        nftables::replace(&[Table::new(
+            &names.host,
+            Family::V4,
+            vec![
                 Chain::at(Hook::SourceNat, "postrouting", vec![ours]),
                 Chain::at(Hook::Forward, "forward", forward),
             ],
-        }])?)
+        )])
     }
 
     /// Whether both chains of [`Self::write_rules`] are there with rules.
@@ -116,8 +115,8 @@ impl Masquerade {
     /// Gives up turning forwarding off at the end.
     pub(super) async fn leave_forwarding_on(&self, host: &Namespace) {
         let name = self.names.host.clone();
-        let noted = run_in_host(host, move || -> Result<(), Error> {
-            if let Some(interface) = link::find(&name).map_err(Error::of("find the host's interface"))? {
+        let noted = run_in(host, move || {
+            if let Some(interface) = link::find(&name).map_err(Error::during("find the host's interface"))? {
                 link::ensure(&[link::set_alias(interface.index, IS_SHARED)])?;
             }
             Ok(())
@@ -130,23 +129,21 @@ impl Masquerade {
     /// Removes everything of ours from both namespaces. Idempotent.
     pub async fn stop(self, node: &Namespace, host: &Namespace) -> Result<(), Error> {
         let outside = self.remove_from(host).await;
-        let inside = node.run(|| nftables::remove(TABLE, Family::V4)).await;
-        let inside = inside.map_err(Error::of("enter the node namespace"))?;
-        outside.and(inside.map_err(Error::from))
+        outside.and(super::forget(node, Family::V4).await)
     }
 
     /// Removes everything of ours from the host's namespace. Idempotent.
     pub async fn remove_from(self, host: &Namespace) -> Result<(), Error> {
         let name = self.names.host;
-        run_in_host(host, move || -> Result<(), Error> {
-            let noted = link::find(&name).map_err(Error::of("find the host's interface"))?;
+        run_in(host, move || {
+            let noted = link::find(&name).map_err(Error::during("find the host's interface"))?;
             let was_off = noted.is_some_and(|interface| interface.alias.as_deref() == Some(WAS_OFF));
             let interface = link::delete(&name);
             let table = nftables::remove(&name, Family::V4);
             if was_off && host_interfaces()?.is_empty() {
                 switch_forwarding("0")?;
             }
-            Ok(interface.and(table)?)
+            interface.and(table)
         })
         .await
     }
@@ -170,12 +167,12 @@ pub(super) fn route_outbound(interface: &str, names: &Names, hold: Option<Groups
     ])?;
     let ours = Rule::new().out_by(interface).masquerade();
     let postrouting = Chain::at(Hook::SourceNat, "postrouting", vec![ours]);
-    Ok(nftables::replace(&[table(Family::V4, postrouting, hold)])?)
+    nftables::replace(&[table(Family::V4, postrouting, hold)])
 }
 
 /// The host interfaces of all networks on this host.
 fn host_interfaces() -> Result<Vec<link::Interface>, Error> {
-    let mut all = link::list().map_err(Error::of("list interfaces"))?;
+    let mut all = link::list().map_err(Error::during("list interfaces"))?;
     all.retain(|interface| is_own_name(&interface.name));
     Ok(all)
 }
@@ -195,9 +192,9 @@ fn forward(index: u32) -> Result<(), Error> {
 /// Whether the calling thread's namespace forwards IPv4.
 pub(super) fn is_forwarding() -> Result<bool, Error> {
     let value = fs::read_to_string(FORWARDING);
-    Ok(value.map_err(Error::of("read the host's ip_forward"))?.trim() == "1")
+    Ok(value.map_err(Error::during("read the host's ip_forward"))?.trim() == "1")
 }
 
 fn switch_forwarding(value: &str) -> Result<(), Error> {
-    fs::write(FORWARDING, value).map_err(Error::of("switch the host's ip_forward"))
+    fs::write(FORWARDING, value).map_err(Error::during("switch the host's ip_forward"))
 }

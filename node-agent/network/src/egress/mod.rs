@@ -31,7 +31,7 @@ use std::{
 
 use ipnet::{IpNet, Ipv4Net};
 use netlink_packet_route::route::RouteType;
-use skiff_netns_proxy::{Predialer, netns::Namespace, succession::Task};
+use skiff_netns_proxy::{Predialer, netns::Namespace, source::set_transparent, succession::Task};
 use socket2::Socket;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -43,9 +43,8 @@ use crate::{
     added_ranges::AddedRanges,
     kept_clients,
     link::{self, LOOPBACK, Route},
-    netlink::Refused,
     nftables::{self, Chain, Family, Hook, Rule, Table},
-    policy, run_in_host, run_in_node,
+    policy, run_in,
     syn::Groups,
 };
 
@@ -244,7 +243,7 @@ impl Egress {
             let table = names.host.clone();
             outcome = outcome.and(names.disconnect(host).await);
             if self.families.contains(&Family::V6) {
-                let removed = run_in_host(host, move || nftables::remove(&table, Family::V6));
+                let removed = run_in(host, move || nftables::remove(&table, Family::V6));
                 outcome = outcome.and(removed.await);
             }
         }
@@ -255,17 +254,12 @@ impl Egress {
 /// Builds the egress table of a family from the chain of the mode in use and the chains that hold SYNs.
 fn table(family: Family, chain: Chain, hold: Option<Groups>) -> Table<'static> {
     let holding = hold.into_iter().flat_map(|groups| groups.input_chains(family));
-    Table {
-        name: TABLE,
-        family,
-        sets: Vec::new(),
-        chains: holding.chain([chain]).collect(),
-    }
+    Table::new(TABLE, family, holding.chain([chain]).collect())
 }
 
 /// Removes the rules of a family.
 async fn forget(node: &Namespace, family: Family) -> Result<(), Error> {
-    run_in_node(node, move || nftables::remove(TABLE, family)).await
+    run_in(node, move || nftables::remove(TABLE, family)).await
 }
 
 impl Ipv4Egress {
@@ -332,7 +326,7 @@ impl Ipv4Egress {
     /// Removes the leftovers of an earlier agent that used another mode.
     async fn clear(config: &Config, mode: Mode, node: &Namespace, host: &Namespace) -> Result<(), Error> {
         if mode != Mode::Sockets {
-            run_in_node(node, || link::remove_route(&delivered(Family::V4))).await?;
+            run_in(node, || link::remove_route(&delivered(Family::V4))).await?;
         }
         if mode != Mode::Pasta {
             pasta::remove_interface(node).await?;
@@ -377,10 +371,10 @@ impl Relay {
     async fn listen(&self, family: Family) -> Result<(Listeners, Vec<Task>), Error> {
         let (tcp_port, tcp) = tcp::start(family, self)
             .await
-            .map_err(Error::of("listen for outbound TCP connections"))?;
+            .map_err(Error::during("listen for outbound TCP connections"))?;
         let (udp_port, udp) = udp::start(family, self)
             .await
-            .map_err(Error::of("listen for outbound UDP datagrams"))?;
+            .map_err(Error::during("listen for outbound UDP datagrams"))?;
         let echo = icmp::start(family, self).await.inspect_err(|error| {
             // Everything but ping works without it.
             warn!(
@@ -423,7 +417,7 @@ impl Relay {
             Chain::at(Hook::Prerouting, "prerouting", prerouting),
             self.hold,
         );
-        run_in_node(&self.node, move || hand_over(table, delivery)).await
+        run_in(&self.node, move || hand_over(table, delivery)).await
     }
 
     /// IPv4.
@@ -445,7 +439,7 @@ fn delivered(family: Family) -> Route {
     }
 }
 
-fn hand_over(table: Table<'_>, delivery: Delivery) -> Result<(), Refused> {
+fn hand_over(table: Table<'_>, delivery: Delivery) -> Result<(), Error> {
     let family = table.family;
     nftables::replace(&[table])?;
     match delivery {
@@ -461,15 +455,6 @@ enum Delivery {
     Local,
     /// The packets have no route.
     Unrouted,
-}
-
-/// Lets a socket bind to foreign addresses and receive their packets.
-fn set_transparent(socket: &Socket, address: SocketAddr) -> io::Result<()> {
-    if address.is_ipv4() {
-        socket.set_ip_transparent_v4(true)
-    } else {
-        socket.set_ip_transparent_v6(true)
-    }
 }
 
 /// Addresses that never leave the node by egress.

@@ -22,7 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use super::{masquerade, uplink::Names};
-use crate::{Config, Error, link, nftables::Family, node, run_in_node, syn::Groups};
+use crate::{Config, Error, link, nftables::Family, node, run_in, syn::Groups};
 
 const PROGRAM: &str = "pasta";
 /// The interface that pasta creates in the node namespace.
@@ -103,7 +103,7 @@ impl Pasta {
 /// Removes the interface, with which a pasta of an earlier agent ends if it is still there. The egress table
 /// stays until it is replaced, since it also holds SYNs.
 pub(super) async fn remove_interface(node: &Namespace) -> Result<(), Error> {
-    run_in_node(node, || link::delete(INTERFACE)).await
+    run_in(node, || link::delete(INTERFACE)).await
 }
 
 /// The parameters for starting pasta.
@@ -124,7 +124,7 @@ impl Launcher {
         remove_interface(&self.node).await?;
         // pasta appends, so that it goes on at the start of a log that was emptied.
         let log = File::create(&self.log).and_then(|_| File::options().append(true).open(&self.log));
-        let log = log.map_err(Error::of("write the log of pasta"))?;
+        let log = log.map_err(Error::during("write the log of pasta"))?;
         let mut command = self.command(log);
         // On a thread that lives as long as the process: it is the parent whose death ends pasta.
         let spawned = self
@@ -133,7 +133,7 @@ impl Launcher {
             .await
             .and_then(|spawned| spawned);
         let running = spawned.and_then(PastaProcess::new);
-        let running = running.map_err(Error::of("start pasta"))?;
+        let running = running.map_err(Error::during("start pasta"))?;
         *self.current.lock() = Arc::downgrade(&running.child);
         let connected = tokio::select! {
             connected = self.connect() => connected,
@@ -212,13 +212,14 @@ impl Launcher {
         }
         let names = self.names.clone();
         let hold = self.hold;
-        run_in_node(&self.node, move || {
+        run_in(&self.node, move || {
             masquerade::route_outbound(INTERFACE, &names, hold)
         })
         .await
     }
 
     /// Restarts pasta whenever it exits.
+    #[tracing::instrument(name = "pasta", skip_all)]
     async fn keep(self, mut running: PastaProcess) {
         let mut backoff = skiff_support::Backoff::new(FIRST_RESTART_DELAY, MAX_RESTART_DELAY);
         loop {

@@ -10,7 +10,7 @@ use std::{
 use skiff_netns_proxy::netns::Namespace;
 use skiff_support::AtomicFile;
 
-use crate::{Error, link, run_in_host};
+use crate::{Error, link, run_in};
 
 /// The node namespace's end of the pair.
 pub(super) const UPLINK: &str = "uplink";
@@ -46,7 +46,7 @@ impl Names {
         // The hash must not stand in for a number that cannot be read, because another network may have it.
         let claimed = match fs::read_to_string(dir.join(NUMBER_FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            read => read.map_err(Error::of("read the number of the host's interface"))?,
+            read => read.map_err(Error::during("read the number of the host's interface"))?,
         };
         // Only a power loss leaves a file without a number, and no interface outlasts that.
         let number = claimed.trim().parse().unwrap_or_else(|_| hash(dir));
@@ -72,20 +72,15 @@ impl Names {
         let into = node
             .as_fd()
             .try_clone_to_owned()
-            .map_err(Error::of("keep the node namespace"))?;
+            .map_err(Error::during("keep the node namespace"))?;
         let dir = dir.to_owned();
-        run_in_host(host, move || {
+        run_in(host, move || {
             let first = Self::of(&dir)?.number;
             for names in (first..first + NUMBERS).map(|number| Self::numbered(&dir, number)) {
-                link::ensure(&[link::add_veth_in_group(
-                    &names.host,
-                    names.group,
-                    UPLINK,
-                    into.as_fd(),
-                )])?;
-                let found = link::find(&names.host).map_err(Error::of("find the host's interface"))?;
+                link::ensure(&[link::add_veth(&names.host, names.group, UPLINK, into.as_fd())])?;
+                let found = link::find(&names.host).map_err(Error::during("find the host's interface"))?;
                 match found.map(|interface| interface.group) {
-                    // Releases up to 0.2.0 set no group.
+                    // An interface that release 0.2.0 or an earlier one has left has no group.
                     Some(group) if names.number == first && [0, names.group].contains(&group) => {
                         return Ok(());
                     }
@@ -95,12 +90,12 @@ impl Names {
                         let saved = AtomicFile::new(&dir.join(NUMBER_FILE))
                             .unsynced()
                             .write(names.number.to_string());
-                        return saved.map_err(Error::of("record the number of the host's interface"));
+                        return saved.map_err(Error::during("record the number of the host's interface"));
                     }
                     _ => {}
                 }
             }
-            Err(Error::of("name the host's interface")(
+            Err(Error::during("name the host's interface")(
                 io::ErrorKind::AddrInUse.into(),
             ))
         })
@@ -113,26 +108,26 @@ impl Names {
             .run(|| link::find(UPLINK))
             .await
             .and_then(|found| found)
-            .map_err(Error::of("find the uplink interface"))?;
+            .map_err(Error::during("find the uplink interface"))?;
         let into: OwnedFd = node
             .as_fd()
             .try_clone_to_owned()
-            .map_err(Error::of("keep the node namespace"))?;
+            .map_err(Error::during("keep the node namespace"))?;
         let name = self.host.clone();
         let group = self.group;
-        run_in_host(host, move || -> Result<(), Error> {
-            let known = link::find(&name).map_err(Error::of("find the host's interface"))?;
+        run_in(host, move || {
+            let known = link::find(&name).map_err(Error::during("find the host's interface"))?;
             let paired = match (&uplink, &known) {
                 (Some(inside), Some(outside)) => {
                     inside.peer == Some(outside.index) && outside.peer == Some(inside.index)
                 }
                 _ => false,
             };
-            if let Some(adopted) = known.filter(|_| paired) {
+            if paired && let Some(adopted) = known {
                 link::ensure(&[link::set_group(adopted.index, group)])?;
             } else {
                 link::delete(&name)?;
-                link::ensure(&[link::add_veth_in_group(&name, group, UPLINK, into.as_fd())])?;
+                link::ensure(&[link::add_veth(&name, group, UPLINK, into.as_fd())])?;
             }
             Ok(())
         })
@@ -141,16 +136,12 @@ impl Names {
 
     /// Removes the pair, and with it all addresses and routes by it. Idempotent.
     pub async fn disconnect(self, host: &Namespace) -> Result<(), Error> {
-        run_in_host(host, move || link::delete(&self.host)).await
+        run_in(host, move || link::delete(&self.host)).await
     }
 }
 
-/// Hashes a path with FNV-1a, which is the same in every build, unlike the standard library's hasher.
 fn hash(dir: &Path) -> u32 {
-    let bytes = dir.as_os_str().as_encoded_bytes().iter();
-    bytes.fold(0x811c_9dc5, |hash, byte| {
-        (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
-    })
+    crate::stable_hash(dir.as_os_str().as_encoded_bytes())
 }
 
 #[cfg(test)]

@@ -35,8 +35,8 @@ use super::socket_lookup::SocketLookup;
 use crate::{
     Error, link,
     log::LogSocket,
-    netlink::Refused,
     nftables::{self, Chain, Family, Hook, Rule, Table},
+    run_in,
     syn::{Answerer, Dial, Groups, HOLD, RawSockets, Verdict},
 };
 
@@ -61,15 +61,14 @@ pub(super) async fn start(
     machine: Arc<Namespace>,
     own_ports: Vec<u16>,
 ) -> Result<Vec<Task>, Error> {
-    let opened = host.run(Sockets::open).await;
-    let sockets = opened.map_err(Error::of("enter a namespace"))??;
+    let sockets = run_in(host, Sockets::open).await?;
     let chains = chains(sockets.address, own_ports, sockets.groups);
     let listener = in_runtime(|| TcpListener::from_std(sockets.listener))
-        .map_err(Error::of("listen for loopback connections"))?;
+        .map_err(Error::during("listen for loopback connections"))?;
     let logs = sockets.logs.into_iter().map(|log| in_runtime(|| log.watched()));
     let logs = logs
         .collect::<io::Result<_>>()
-        .map_err(Error::of("watch logged packets"))?;
+        .map_err(Error::during("watch logged packets"))?;
     let forwarder = Arc::new(Forwarder {
         machine,
         host_sockets: sockets.lookup,
@@ -90,15 +89,14 @@ pub(super) async fn start(
 }
 
 /// Opens the sockets and installs the rules of [`start`] in the calling thread's disposable namespace.
-pub(crate) fn try_out() -> Result<(), Refused> {
+pub(crate) fn try_out() -> Result<(), Error> {
     link::ensure(&[link::set_up(link::LOOPBACK)])?;
     let sockets = Sockets::open()?;
-    nftables::replace(&[Table {
-        name: TABLE,
-        family: Family::V4,
-        sets: Vec::new(),
-        chains: chains(sockets.address, vec![1], sockets.groups),
-    }])
+    nftables::replace(&[Table::new(
+        TABLE,
+        Family::V4,
+        chains(sockets.address, vec![1], sockets.groups),
+    )])
 }
 
 /// Returns the chains that lead to the listener at `address`.
@@ -139,9 +137,9 @@ struct Sockets {
 
 impl Sockets {
     /// Opens them in the calling thread's namespace.
-    fn open() -> Result<Self, Refused> {
-        let (listener, address) = listen().map_err(Refused::of("listen for loopback connections"))?;
-        let lookup = open_lookup(address).map_err(Refused::of("look up a socket"))?;
+    fn open() -> Result<Self, Error> {
+        let (listener, address) = listen().map_err(Error::during("listen for loopback connections"))?;
+        let lookup = open_lookup(address).map_err(Error::during("look up a socket"))?;
         let raw = RawSockets::open(Family::V4)?;
         raw.set_mark(ANSWERED)?;
         let (groups, logs) = Groups::open()?;

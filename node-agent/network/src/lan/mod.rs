@@ -19,7 +19,7 @@ use crate::{
     Config, Error, PodNetwork,
     aliases::{self, AliasedNode},
     nftables::{self, Chain, Family, Hook, Rule, Table},
-    pod,
+    pod, run_in,
 };
 
 const PARTITION_TABLE: &str = "skiff-partition";
@@ -66,7 +66,7 @@ impl Lan {
         let create = || Namespace::create("host")?.as_fd().try_clone_to_owned();
         let netns = existing
             .map_or_else(create, Ok)
-            .map_err(Error::of("create a network namespace"))?;
+            .map_err(Error::during("create a network namespace"))?;
         let host = network.builders.namespace(&address.to_string(), netns);
         let address = network.config.pod_cidr.pair(address);
         let wire = network.peer_network.wire();
@@ -93,8 +93,7 @@ impl Lan {
         address: Ipv4Addr,
         nodes: Vec<AliasedNode>,
     ) -> Result<(), Error> {
-        let installed = host.run(move || aliases::install_in_node(address, &nodes)).await;
-        Ok(installed.map_err(Error::of("enter a namespace"))??)
+        run_in(host, move || aliases::install_in_node(address, &nodes)).await
     }
 
     /// Removes a host's link. Idempotent.
@@ -102,7 +101,7 @@ impl Lan {
     /// # Errors
     /// The kernel refused the request.
     pub async fn disconnect(&self, address: Ipv4Addr) -> Result<(), Error> {
-        Ok(pod::disconnect(&self.0.node, address).await?)
+        pod::disconnect(&self.0.node, address).await
     }
 
     /// Passes TCP connections to unused ports of a host's IPv4 loopback on to the machine's, until the result
@@ -143,12 +142,6 @@ impl Lan {
 
 /// Replaces a table that has no sets.
 async fn install(namespace: &Namespace, name: &'static str, chains: Vec<Chain>) -> Result<(), Error> {
-    let table = Table {
-        name,
-        family: Family::V4,
-        sets: Vec::new(),
-        chains,
-    };
-    let replaced: io::Result<_> = namespace.run(move || nftables::replace(&[table])).await;
-    Ok(replaced.map_err(Error::of("enter a namespace"))??)
+    let table = Table::new(name, Family::V4, chains);
+    run_in(namespace, move || nftables::replace(&[table])).await
 }

@@ -3,13 +3,13 @@
 
 use std::{collections::HashMap, io, time::Duration};
 
-use netlink_packet_core::NLM_F_CREATE;
+use netlink_packet_core::{parse_u32, parse_u64_be};
 
 use super::{
-    Changes, Key, NEWSET, NEWSETELEM, REGISTER, Rule, dump_request,
-    translation::{CT_MARK, GETSETELEM, SET_FORGETS, SET_IS_DYNAMIC, TYPE_OF_MARK},
+    Changes, Key, NEWSETELEM, REGISTER, Rule, elements,
+    translation::{CT_MARK, SET_FORGETS, SET_IS_DYNAMIC, TYPE_OF_MARK},
 };
-use crate::netlink::{Attributes, Netlink, attribute, attributes};
+use crate::netlink::{Attributes, attribute};
 
 const TIMEOUT_MS: u64 = 400 * 24 * 3600 * 1000;
 /// The interval at which the kernel looks for expired elements. Its default is one second.
@@ -32,15 +32,10 @@ impl Rule {
 impl Changes<'_> {
     /// Creates a set for [`Rule::note_connection_mark`].
     pub fn ageing_set(self, name: &str) -> Self {
-        let made = Attributes::default()
-            .text(2, name)
-            .number(3, SET_IS_DYNAMIC | SET_FORGETS)
-            .number(4, TYPE_OF_MARK)
-            .number(5, 4)
-            .number(10, self.unused_id())
+        let times = Attributes::default()
             .bytes(11, &TIMEOUT_MS.to_be_bytes())
             .number(12, SWEEP_INTERVAL_MS);
-        self.ask("create nftables set", name, NEWSET, NLM_F_CREATE, made)
+        self.create_set(name, SET_IS_DYNAMIC | SET_FORGETS, (TYPE_OF_MARK, 4), times)
     }
 
     /// Removes a key that a set may lack.
@@ -53,20 +48,9 @@ impl Changes<'_> {
 /// Returns the ages of the marks in a set of the calling thread's namespace, rounded down.
 pub(crate) fn ages(table: &str, set: &str) -> io::Result<HashMap<u32, Duration>> {
     const EXPIRATION: u16 = 5;
-    let set = Attributes::default().text(1, table).text(2, set);
-    let request = dump_request("list nftables set", GETSETELEM, set);
-    let listed = Netlink::netfilter()?.query(&request)?;
-    let elements = listed
-        .iter()
-        .filter_map(|reply| attribute(reply.body.get(4..)?, 3))
-        .flat_map(attributes);
-    let ages = elements.filter_map(|(_, element)| {
-        let mark = u32::from_ne_bytes(*attribute(attribute(element, 1)?, 1)?.first_chunk()?);
-        let left = u64::from_be_bytes(*attribute(element, EXPIRATION)?.first_chunk()?);
-        Some((
-            mark,
-            Duration::from_millis(TIMEOUT_MS.saturating_sub(left + TICK_MS)),
-        ))
-    });
-    Ok(ages.collect())
+    elements(table, set, |key, element| {
+        let left = parse_u64_be(attribute(element, EXPIRATION)?).ok()?;
+        let age = Duration::from_millis(TIMEOUT_MS.saturating_sub(left + TICK_MS));
+        Some((parse_u32(key).ok()?, age))
+    })
 }

@@ -3,7 +3,7 @@
 use std::{fmt, io};
 
 use super::{DROP, Family, GETCHAIN, Hook, dump_request};
-use crate::netlink::{Attributes, Netlink, attribute, number};
+use crate::netlink::{Attributes, Netlink, attribute, number, text};
 
 /// `NFTA_CHAIN_*`.
 const TABLE: u16 = 1;
@@ -63,11 +63,6 @@ fn names(family: Family, table: &str, kind: u16, name: u16) -> io::Result<Vec<St
         }
     })?;
     Ok(names)
-}
-
-fn text(attributes: &[u8], kind: u16) -> Option<String> {
-    let bytes = attribute(attributes, kind)?;
-    Some(String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned())
 }
 
 fn parse(body: &[u8]) -> Option<BaseChain> {

@@ -1,12 +1,15 @@
 //! Transactions that create and remove the sets, chains and rules of a table.
 
-use netlink_packet_core::NLM_F_CREATE;
+use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
 
 use super::{
-    ACCEPT, Chain, ELEMENTS, Family, NEWCHAIN, NEWRULE, NEWSET, NEWSETELEM, NEWTABLE, NLM_F_APPEND,
-    RANGE_END, Rule, SET_OF_RANGES, Set, after, message, octets, remove_requests, transact,
+    ACCEPT, Chain, ELEMENTS, Family, NEWCHAIN, NEWRULE, NEWSET, NEWSETELEM, NEWTABLE, RANGE_END, Rule,
+    SET_OF_RANGES, Set, after, message, octets, remove_requests, transact,
 };
-use crate::netlink::{Attributes, Refused, Request};
+use crate::{
+    Error,
+    netlink::{Attributes, Request},
+};
 
 const DELCHAIN: u16 = 5;
 const DELRULE: u16 = 8;
@@ -22,18 +25,15 @@ pub(crate) struct Changes<'a> {
 impl<'a> Changes<'a> {
     /// Starts changes to an existing IPv4 table.
     pub fn of(table: &'a str) -> Self {
-        Self {
-            family: Family::V4,
-            table,
-            requests: Vec::new(),
-        }
+        Self::within(Family::V4, table)
     }
 
     /// Starts changes to an existing table of `family`.
     pub fn within(family: Family, table: &'a str) -> Self {
         Self {
             family,
-            ..Self::of(table)
+            table,
+            requests: Vec::new(),
         }
     }
 
@@ -81,19 +81,26 @@ impl<'a> Changes<'a> {
         let ranges = set
             .ranges
             .iter()
-            .map(|(first, last)| (octets(*first), after(*last).map(octets)));
+            .map(|range| (octets(range.first), after(range.last).map(octets)));
         self.interval_set(&set.name, family.set_type(), family.address_bytes())
             .intervals(&set.name, &Vec::from_iter(ranges))
     }
 
     /// Makes an empty set of intervals, whose keys have this type and length in bytes.
     pub(super) fn interval_set(self, name: &str, key_type: u32, key_bytes: u32) -> Self {
-        let made = Attributes::default()
+        self.create_set(name, SET_OF_RANGES, (key_type, key_bytes), Attributes::default())
+    }
+
+    /// Makes an empty set or map. `key` is the type of its keys, and their length in bytes.
+    pub(super) fn create_set(self, name: &str, flags: u32, key: (u32, u32), extra: Attributes) -> Self {
+        // The ID of a set must be unique within the batch.
+        let id = u32::try_from(self.requests.len()).unwrap_or(u32::MAX);
+        let made = extra
             .text(2, name)
-            .number(3, SET_OF_RANGES)
-            .number(4, key_type)
-            .number(5, key_bytes)
-            .number(10, self.unused_id());
+            .number(3, flags)
+            .number(4, key.0)
+            .number(5, key.1)
+            .number(10, id);
         self.ask("create nftables set", name, NEWSET, NLM_F_CREATE, made)
     }
 
@@ -126,11 +133,6 @@ impl<'a> Changes<'a> {
             0,
             Attributes::default().text(2, name),
         )
-    }
-
-    /// Returns a set ID, which must be unique within the batch.
-    pub(super) fn unused_id(&self) -> u32 {
-        u32::try_from(self.requests.len()).unwrap_or(u32::MAX)
     }
 
     /// Makes a chain with its rules.
@@ -189,12 +191,12 @@ impl<'a> Changes<'a> {
     }
 
     /// Applies the changes in the calling thread's namespace.
-    pub fn commit(self) -> Result<(), Refused> {
+    pub fn commit(self) -> Result<(), Error> {
         transact(self.requests)
     }
 }
 
 /// Applies the changes of several tables as one transaction in the calling thread's namespace.
-pub(crate) fn commit_all<'a>(changes: impl Iterator<Item = Changes<'a>>) -> Result<(), Refused> {
+pub(crate) fn commit_all<'a>(changes: impl Iterator<Item = Changes<'a>>) -> Result<(), Error> {
     transact(changes.flat_map(|changes| changes.requests).collect())
 }

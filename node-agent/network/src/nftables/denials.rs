@@ -3,13 +3,11 @@
 
 use std::{collections::HashMap, io, net::SocketAddrV4};
 
-use netlink_packet_core::NLM_F_CREATE;
-
 use super::{
-    CONFIRMED, Changes, End, Family, NETWORK_HEADER, NEWSET, Rule, TRANSPORT_HEADER, dump_request,
-    translation::{ADD, CT_MARK, GETSETELEM, PARTS, SET_IS_DYNAMIC, TYPE_OF_CLIENT, TYPE_OF_MARK},
+    CONFIRMED, Changes, End, Family, NETWORK_HEADER, Rule, TRANSPORT_HEADER, elements,
+    translation::{ADD, CT_MARK, PARTS, SET_IS_DYNAMIC, TYPE_OF_CLIENT, TYPE_OF_MARK},
 };
-use crate::netlink::{Attributes, Netlink, attribute, attributes};
+use crate::netlink::{Attributes, attribute};
 
 /// The ICMP code "communication administratively prohibited".
 pub(crate) const ICMP_PROHIBITED: u8 = 13;
@@ -52,33 +50,20 @@ impl Rule {
 impl Changes<'_> {
     /// Creates a set for [`Rule::tally_translated`]. The kernel limits it to 65,535 elements.
     pub fn tally_set(self, name: &str) -> Self {
-        let made = Attributes::default()
-            .text(2, name)
-            .number(3, SET_IS_DYNAMIC)
-            .number(4, (TYPE_OF_MARK << 12) | TYPE_OF_CLIENT)
-            .number(5, 12)
-            .number(10, self.unused_id());
-        self.ask("create nftables set", name, NEWSET, NLM_F_CREATE, made)
+        let key = ((TYPE_OF_MARK << 12) | TYPE_OF_CLIENT, 12);
+        self.create_set(name, SET_IS_DYNAMIC, key, Attributes::default())
     }
 }
 
 /// Returns the counts of a [`Changes::tally_set`] in the calling thread's namespace.
 pub(crate) fn tallies(table: &str, set: &str) -> io::Result<HashMap<TranslatedDestination, u64>> {
     const EXPRESSION: u16 = 7;
-    let set = Attributes::default().text(1, table).text(2, set);
-    let request = dump_request("list nftables set", GETSETELEM, set);
-    let listed = Netlink::netfilter()?.query(&request)?;
-    let elements = listed
-        .iter()
-        .filter_map(|reply| attribute(reply.body.get(4..)?, 3))
-        .flat_map(attributes);
-    let tallies = elements.filter_map(|(_, element)| {
-        let (mark, rest) = attribute(attribute(element, 1)?, 1)?.split_first_chunk()?;
+    elements(table, set, |key, element| {
+        let (mark, rest) = key.split_first_chunk()?;
         let (address, port) = rest.split_first_chunk::<4>()?;
         let destination = SocketAddrV4::new((*address).into(), u16::from_be_bytes(*port.first_chunk()?));
         let counter = attribute(attribute(element, EXPRESSION)?, 2)?;
         let packets = u64::from_be_bytes(*attribute(counter, 2)?.first_chunk()?);
         Some(((u32::from_ne_bytes(*mark), destination), packets))
-    });
-    Ok(tallies.collect())
+    })
 }

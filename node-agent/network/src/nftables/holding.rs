@@ -4,7 +4,10 @@ use super::{
     Chain, Changes, End, Family, NETWORK_HEADER, NOT_EQUAL, REGISTER, Rule, TRANSPORT_HEADER, Table, fill,
     remove_requests, transact, transact_on,
 };
-use crate::netlink::{Attributes, Netlink, Refused};
+use crate::{
+    Error,
+    netlink::{Attributes, Netlink},
+};
 
 const META_IIF: u32 = 4;
 
@@ -57,14 +60,14 @@ impl Rule {
 }
 
 /// Checks that the kernel accepts a chain, without leaving it in the calling thread's namespace.
-pub(crate) fn try_out(chain: &Chain, family: Family) -> Result<(), Refused> {
+pub(crate) fn try_out(chain: &Chain, family: Family) -> Result<(), Error> {
     const TRIAL: &str = "skiff-trial";
     transact(Changes::recreate_in(family, TRIAL).chain(chain).requests)?;
     transact(remove_requests(TRIAL, family).into())
 }
 
 /// Replaces a table that only `owner` may change and that the kernel deletes when `owner` is closed.
-pub(crate) fn replace_owned(owner: &mut Netlink, table: &Table<'_>) -> Result<(), Refused> {
+pub(crate) fn replace_owned(owner: &mut Netlink, table: &Table<'_>) -> Result<(), Error> {
     let flags = Attributes::default().number(2, TABLE_IS_OWNED);
     transact_on(
         owner,

@@ -10,10 +10,13 @@ mod groups;
 mod holding;
 mod translation;
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST};
+use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP};
 
 pub(crate) use ageing::ages;
 pub(crate) use chains::{BaseChain, base_chains, chain_names, set_names};
@@ -23,8 +26,9 @@ pub(crate) use holding::{replace_owned, try_out};
 pub(crate) use translation::{ASSURED, CONFIRMED, Counter, Direction, Key, SEEN_REPLY, counters, take_spans};
 
 use crate::{
-    address::after,
-    netlink::{Attributes, Netlink, Refused, Request},
+    Error,
+    netlink::{Attributes, Netlink, Request, attribute, attributes},
+    policy::AddressRange,
 };
 
 const SUBSYSTEM: u16 = 10;
@@ -37,8 +41,7 @@ const GETCHAIN: u16 = 4;
 const NEWRULE: u16 = 6;
 const NEWSET: u16 = 9;
 const NEWSETELEM: u16 = 12;
-const NLM_F_APPEND: u16 = 0x800;
-const NLM_F_DUMP: u16 = 0x300;
+const GETSETELEM: u16 = 13;
 
 const VERDICT_REGISTER: u32 = 0;
 const REGISTER: u32 = 1;
@@ -309,16 +312,10 @@ impl Rule {
         self.address(End::From, range.into())
     }
 
-    /// Matches packets to an address of a set of the same table.
-    pub fn destination_in(self, family: Family, set: &str) -> Self {
+    /// Matches packets whose address at one end is in a set of the same table.
+    pub fn address_in(self, family: Family, end: End, set: &str) -> Self {
         let lookup = Attributes::default().text(1, set).number(2, REGISTER);
-        self.load_address(family, End::To).with("lookup", lookup)
-    }
-
-    /// Matches packets from an address of a set of the same table.
-    pub fn source_in(self, family: Family, set: &str) -> Self {
-        let lookup = Attributes::default().text(1, set).number(2, REGISTER);
-        self.load_address(family, End::From).with("lookup", lookup)
+        self.load_address(family, end).with("lookup", lookup)
     }
 
     /// Matches packets whose sender is not reached by the interface they came in on.
@@ -449,6 +446,14 @@ pub(crate) struct Chain {
 }
 
 impl Chain {
+    /// A chain without a hook, which rules jump to.
+    pub fn regular(name: &str, rules: Vec<Rule>) -> Self {
+        Self {
+            name: name.into(),
+            hook: None,
+            rules,
+        }
+    }
     /// A chain at a hook.
     pub fn at(hook: Hook, name: &str, rules: Vec<Rule>) -> Self {
         Self {
@@ -462,7 +467,7 @@ impl Chain {
 /// A set of inclusive address ranges, ascending and disjoint.
 pub(crate) struct Set {
     pub name: String,
-    pub ranges: Vec<(IpAddr, IpAddr)>,
+    pub ranges: Vec<AddressRange>,
 }
 
 /// A table; chains come after those they jump to.
@@ -473,22 +478,21 @@ pub(crate) struct Table<'a> {
     pub chains: Vec<Chain>,
 }
 
-fn message(
-    what: impl Into<String>,
-    family: Family,
-    kind: u16,
-    flags: u16,
-    attributes: Attributes,
-) -> Request {
-    let mut body = vec![family.number(), 0, 0, 0];
-    body.extend(attributes.0);
-    let flags = flags | NLM_F_REQUEST;
-    Request {
-        what: what.into(),
-        kind: (SUBSYSTEM << 8) | kind,
-        flags,
-        body,
+impl<'a> Table<'a> {
+    /// A table without sets.
+    pub fn new(name: &'a str, family: Family, chains: Vec<Chain>) -> Self {
+        Self {
+            name,
+            family,
+            sets: Vec::new(),
+            chains,
+        }
     }
+}
+
+fn message(what: &str, family: Family, kind: u16, flags: u16, attributes: Attributes) -> Request {
+    let header = [family.number(), 0, 0, 0];
+    Request::netfilter(what, (SUBSYSTEM << 8) | kind, flags, header, &attributes)
 }
 
 /// Builds a request that lists the IPv4 objects which `filter` selects.
@@ -496,23 +500,43 @@ fn dump_request(what: &str, kind: u16, filter: Attributes) -> Request {
     message(what, Family::V4, kind, NLM_F_DUMP, filter)
 }
 
+/// Lists the elements of an IPv4 set in the calling thread's namespace. `parse` gets the key of each, and
+/// all its attributes.
+fn elements<T, C: FromIterator<T>>(
+    table: &str,
+    set: &str,
+    parse: impl Fn(&[u8], &[u8]) -> Option<T>,
+) -> io::Result<C> {
+    let set = Attributes::default().text(1, table).text(2, set);
+    let replies = Netlink::netfilter()?.query(&dump_request("list nftables set", GETSETELEM, set))?;
+    let lists = replies
+        .iter()
+        .filter_map(|reply| attribute(reply.body.get(4..)?, 3));
+    let parse = |(_, element)| parse(attribute(attribute(element, 1)?, 1)?, element);
+    Ok(lists.flat_map(attributes).filter_map(parse).collect())
+}
+
 /// Runs `changes` as one transaction in the calling thread's namespace: all or nothing.
-fn transact(changes: Vec<Request>) -> Result<(), Refused> {
-    let mut netlink = Netlink::netfilter().map_err(Refused::of("open netlink for nftables"))?;
+fn transact(changes: Vec<Request>) -> Result<(), Error> {
+    let mut netlink = Netlink::netfilter().map_err(Error::during("open netlink for nftables"))?;
     transact_on(&mut netlink, changes)
 }
 
-fn transact_on(netlink: &mut Netlink, mut changes: Vec<Request>) -> Result<(), Refused> {
+fn transact_on(netlink: &mut Netlink, mut changes: Vec<Request>) -> Result<(), Error> {
     // Only the last change is acknowledged, because a few hundred acknowledgements overflow the socket's
     // buffer. Errors are sent without being requested, and arrive before that acknowledgement.
     if let Some(last) = changes.last_mut() {
         last.flags |= NLM_F_ACK;
     }
-    let mark = |kind: u16| Request {
-        what: "change nftables".into(),
-        kind,
-        flags: NLM_F_REQUEST,
-        body: [&[0, 0][..], &SUBSYSTEM.to_be_bytes()].concat(),
+    let [high, low] = SUBSYSTEM.to_be_bytes();
+    let mark = |kind| {
+        Request::netfilter(
+            "change nftables",
+            kind,
+            0,
+            [0, 0, high, low],
+            &Attributes::default(),
+        )
     };
     let mut requests = vec![mark(BATCH_BEGIN)];
     requests.extend(changes);
@@ -521,23 +545,21 @@ fn transact_on(netlink: &mut Netlink, mut changes: Vec<Request>) -> Result<(), R
 }
 
 fn remove_requests(name: &str, family: Family) -> [Request; 2] {
-    let table = || Attributes::default().text(1, name);
     // The table is created first, so that deleting it cannot fail.
-    let make = format!("create nftables table {name}");
-    [
-        message(make, family, NEWTABLE, NLM_F_CREATE, table()),
+    [("create", NEWTABLE, NLM_F_CREATE), ("remove", DELTABLE, 0)].map(|(verb, kind, flags)| {
+        let table = Attributes::default().text(1, name);
         message(
-            format!("remove nftables table {name}"),
+            &format!("{verb} nftables table {name}"),
             family,
-            DELTABLE,
-            0,
-            table(),
-        ),
-    ]
+            kind,
+            flags,
+            table,
+        )
+    })
 }
 
 /// Atomically replaces the tables of the same names and families in the calling thread's namespace.
-pub(crate) fn replace(tables: &[Table<'_>]) -> Result<(), Refused> {
+pub(crate) fn replace(tables: &[Table<'_>]) -> Result<(), Error> {
     let requests = |table: &Table<'_>| fill(Changes::recreate_in(table.family, table.name), table);
     transact(tables.iter().flat_map(requests).collect())
 }
@@ -554,6 +576,6 @@ fn fill(mut changes: Changes<'_>, table: &Table<'_>) -> Vec<Request> {
 }
 
 /// Removes the table of this name and family from the calling thread's namespace. Idempotent.
-pub(crate) fn remove(name: &str, family: Family) -> Result<(), Refused> {
+pub(crate) fn remove(name: &str, family: Family) -> Result<(), Error> {
     transact(Vec::from(remove_requests(name, family)))
 }

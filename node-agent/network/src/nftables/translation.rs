@@ -10,14 +10,13 @@ use std::{
 use netlink_packet_core::NLM_F_CREATE;
 
 use super::{
-    AT_MOST, Changes, EQUAL, End, Family, META_L4PROTO, META_MARK, NETWORK_HEADER, NEWRULE, NEWSET,
-    NEWSETELEM, NOT_EQUAL, REGISTER, Rule, SUBSYSTEM, TRANSPORT_HEADER, VERDICT_REGISTER, dump_request,
+    AT_MOST, Changes, EQUAL, End, Family, META_L4PROTO, META_MARK, NETWORK_HEADER, NEWRULE, NEWSETELEM,
+    NOT_EQUAL, REGISTER, Rule, SUBSYSTEM, TRANSPORT_HEADER, VERDICT_REGISTER, dump_request, elements,
     message, to_chain, transact,
 };
-use crate::netlink::{Attributes, Netlink, attribute, attributes};
+use crate::netlink::{Attributes, Netlink, attribute, attributes, text};
 
 const GETRULE: u16 = 7;
-pub(super) const GETSETELEM: u16 = 13;
 const DELSETELEM: u16 = 14;
 
 /// Bits of a connection's status: `IPS_SEEN_REPLY`, `IPS_ASSURED` and `IPS_CONFIRMED`
@@ -339,43 +338,23 @@ fn per_second(packets: u32) -> Attributes {
 impl Changes<'_> {
     /// Makes a map from keys of the kind of `like` to chains.
     pub fn map(self, name: &str, like: Key) -> Self {
-        let (kind, length) = like.kind();
-        let made = Attributes::default()
-            .text(2, name)
-            .number(3, SET_IS_MAP)
-            .number(4, kind)
-            .number(5, length)
-            .number(6, TYPE_VERDICT)
-            .number(10, self.unused_id());
-        self.ask("create nftables map", name, NEWSET, NLM_F_CREATE, made)
+        let data = Attributes::default().number(6, TYPE_VERDICT);
+        self.create_set(name, SET_IS_MAP, like.kind(), data)
     }
 
     /// Makes a set in which rules count packets of addresses.
     pub fn counting_set(self, name: &str) -> Self {
-        let made = Attributes::default()
-            .text(2, name)
-            .number(3, SET_IS_DYNAMIC)
-            .number(4, Family::V4.set_type())
-            .number(5, Family::V4.address_bytes())
-            .number(10, self.unused_id());
-        self.ask("create nftables set", name, NEWSET, NLM_F_CREATE, made)
+        let key = (Family::V4.set_type(), Family::V4.address_bytes());
+        self.create_set(name, SET_IS_DYNAMIC, key, Attributes::default())
     }
 
     /// Creates the sets that rules record times in: the clients that are `asking`, for five seconds, and the
     /// `times` of requests and replies, for a minute or until they are read: see [`take_spans`].
     pub fn timing_sets(self, asking: &str, times: &str) -> Self {
-        let sets = [(asking, TYPE_OF_CLIENT, 8, 5), (times, TYPE_OF_TIMES, 24, 60)];
-        sets.into_iter()
-            .fold(self, |changes, (name, kind, length, seconds)| {
-                let made = Attributes::default()
-                    .text(2, name)
-                    .number(3, SET_IS_DYNAMIC | SET_FORGETS)
-                    .number(4, kind)
-                    .number(5, length)
-                    .number(10, changes.unused_id())
-                    .bytes(11, &(seconds * 1000_u64).to_be_bytes());
-                changes.ask("create nftables set", name, NEWSET, NLM_F_CREATE, made)
-            })
+        let flags = SET_IS_DYNAMIC | SET_FORGETS;
+        let timeout = |seconds: u64| Attributes::default().bytes(11, &(seconds * 1000).to_be_bytes());
+        self.create_set(asking, flags, (TYPE_OF_CLIENT, 8), timeout(5))
+            .create_set(times, flags, (TYPE_OF_TIMES, 24), timeout(60))
     }
 
     pub(super) fn element(self, what: &str, kind: u16, map: &str, key: Key, value: Attributes) -> Self {
@@ -436,13 +415,12 @@ pub(crate) fn counters(table: &str, chain: Option<&str>) -> io::Result<Vec<Count
 }
 
 fn counter(rule: &[u8]) -> Option<Counter> {
-    let text = |value: &[u8]| Some(std::str::from_utf8(value.strip_suffix(b"\0")?).ok()?.to_owned());
     let number = |value: &[u8]| value.first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
     let counted = attributes(attribute(rule, 4)?)
         .find(|(_, expression)| attribute(expression, 1) == Some(b"counter\0"))
         .and_then(|(_, expression)| attribute(expression, 2))?;
     Some(Counter {
-        chain: text(attribute(rule, 2)?)?,
+        chain: text(rule, 2)?,
         packets: number(attribute(counted, 2)?)?,
         bytes: number(attribute(counted, 1)?)?,
     })
@@ -459,16 +437,9 @@ pub(crate) struct Span {
 /// Removes and returns the spans that rules have recorded in the set `times` of a table of the calling
 /// thread's namespace.
 pub(crate) fn take_spans(table: &str, times: &str) -> io::Result<Vec<Span>> {
-    let set = Attributes::default().text(1, table).text(2, times);
-    let request = dump_request("list nftables set", GETSETELEM, set.clone());
-    let listed = Netlink::netfilter()?.query(&request)?;
-    let noted: Vec<Timestamp> = listed
-        .iter()
-        .filter_map(|reply| attribute(reply.body.get(4..)?, 3))
-        .flat_map(attributes)
-        .filter_map(|(_, element)| Timestamp::of(attribute(attribute(element, 1)?, 1)?))
-        .collect();
+    let noted: Vec<_> = elements(table, times, |key, _| Timestamp::of(key))?;
     if !noted.is_empty() {
+        let set = Attributes::default().text(1, table).text(2, times);
         let emptied = message("empty nftables set", Family::V4, DELSETELEM, 0, set);
         transact(vec![emptied]).map_err(|refused| refused.source)?;
     }

@@ -23,9 +23,8 @@ use super::{
 };
 use crate::{
     Config, Error,
-    netlink::Refused,
     nftables::{self, Changes, Family, Rule},
-    run_in_node,
+    run_in,
 };
 
 /// The size at which a transaction takes no further rule or range.
@@ -174,7 +173,7 @@ impl Tables {
     /// Puts staged rules in force. It must run on the thread of the node namespace. Without rules there is no
     /// table, and no connection tracking for it. Returns whether the set [`table::DENIALS`] exists, which
     /// `counts` asks for.
-    pub fn activate(&self, staged: Staged, counts: bool) -> Result<bool, Refused> {
+    pub fn activate(&self, staged: Staged, counts: bool) -> Result<bool, Error> {
         let mut resolvers = staged.addresses.clone();
         resolvers.retain(|address| self.config.service_cidr.contains(*address));
         let families = self.config.families();
@@ -253,7 +252,7 @@ impl Tables {
                 changes = changes.chain(&empty_chain(name)).group_set(name);
                 changes = changes.remove_chain(name).remove_set(name);
             }
-            run_in_node(&self.node, || changes.commit()).await?;
+            run_in(&self.node, || changes.commit()).await?;
         }
         if has_leftovers {
             self.remove_leftovers(family).await?;
@@ -269,14 +268,14 @@ impl Tables {
             let changes = names
                 .iter()
                 .rfold(changes, |changes, name| changes.remove_chain(name));
-            run_in_node(&self.node, || changes.commit()).await?;
+            run_in(&self.node, || changes.commit()).await?;
         }
         for names in sets.chunks(REMOVALS_AT_ONCE) {
             let changes = Changes::within(family, TABLE);
             let changes = names
                 .iter()
                 .fold(changes, |changes, name| changes.remove_set(name));
-            run_in_node(&self.node, || changes.commit()).await?;
+            run_in(&self.node, || changes.commit()).await?;
         }
         Ok(())
     }
@@ -286,9 +285,9 @@ impl Tables {
         let list = move || {
             let chains = nftables::chain_names(family, TABLE);
             let both = chains.and_then(|chains| Ok((chains, nftables::set_names(family, TABLE)?)));
-            both.map_err(Error::of("list the rules of network policies"))
+            both.map_err(Error::during("list the rules of network policies"))
         };
-        let (mut chains, mut sets) = run_in_node(&self.node, list).await?;
+        let (mut chains, mut sets) = run_in(&self.node, list).await?;
         // A chain is known before it is created, so the known ones are read after the list.
         let mut known = HashSet::from(FIXED_NAMES.map(String::from));
         known.extend(self.state.lock().chains.iter().map(|chain| chain.name.clone()));
@@ -340,7 +339,7 @@ impl Writer<'_> {
 
     async fn commit(&mut self) -> Result<(), Error> {
         match self.pending.take() {
-            Some(changes) => run_in_node(self.node, || changes.commit()).await,
+            Some(changes) => run_in(self.node, || changes.commit()).await,
             None => Ok(()),
         }
     }

@@ -23,6 +23,7 @@ pub(crate) use self::{
 use crate::{
     address::{after, before},
     nftables::Family,
+    translate::protocol_number,
 };
 
 /// Addresses from the first to the last, both included, of one family.
@@ -112,14 +113,10 @@ pub struct Flow {
 impl Flow {
     /// Describes a connection that the proxy or the relay is asked to carry.
     pub fn between(protocol: Protocol, client: SocketAddr, backend: SocketAddr) -> Self {
-        let protocol = match protocol {
-            Protocol::Tcp => libc::IPPROTO_TCP,
-            Protocol::Udp => libc::IPPROTO_UDP,
-        };
         Self {
             from: client.ip().to_canonical(),
             to: backend.ip().to_canonical(),
-            protocol: protocol as u8,
+            protocol: protocol_number(protocol),
             port: backend.port(),
         }
     }

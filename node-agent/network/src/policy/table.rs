@@ -42,11 +42,7 @@ pub(super) type PodChain = (IpAddr, Direction, Arc<str>);
 
 /// Returns a chain without a hook or rules. Creating it changes nothing if a chain of that name exists.
 pub(super) fn empty_chain(name: &str) -> Chain {
-    Chain {
-        name: name.into(),
-        hook: None,
-        rules: Vec::new(),
-    }
+    Chain::regular(name, Vec::new())
 }
 
 /// Returns the changes that send the packets of a family's pods to their chains, and those of no other pods.

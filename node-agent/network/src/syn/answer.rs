@@ -20,7 +20,7 @@ use tokio::{
 use tracing::{debug, warn};
 
 use super::{Handshake, Syn, Verdict};
-use crate::{log::Log, netlink::Refused, nftables::Family};
+use crate::{Error, log::Log, nftables::Family};
 
 /// The limit on handshakes held at once, of which one source address may have a quarter. Their dials draw on
 /// the descriptor budget.
@@ -48,7 +48,7 @@ pub(crate) struct RawSockets {
 
 impl RawSockets {
     /// Opens the sockets in the calling thread's namespace.
-    pub fn open(family: Family) -> Result<Self, Refused> {
+    pub fn open(family: Family) -> Result<Self, Error> {
         let domain = Domain::for_address(SocketAddr::new(family.unspecified(), 0));
         let open = || {
             Socket::new(
@@ -56,7 +56,7 @@ impl RawSockets {
                 Type::RAW.nonblocking(),
                 Some(Protocol::from(libc::IPPROTO_RAW)),
             )
-            .map_err(Refused::of("open a raw socket"))
+            .map_err(Error::during("open a raw socket"))
         };
         Ok(Self {
             release: open()?,
@@ -65,9 +65,9 @@ impl RawSockets {
     }
 
     /// Gives all packets of both sockets this mark.
-    pub fn set_mark(&self, mark: u32) -> Result<(), Refused> {
+    pub fn set_mark(&self, mark: u32) -> Result<(), Error> {
         let marked = self.release.set_mark(mark).and(self.refuse.set_mark(mark));
-        marked.map_err(Refused::of("mark a socket"))
+        marked.map_err(Error::during("mark a socket"))
     }
 }
 

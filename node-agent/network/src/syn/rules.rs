@@ -5,11 +5,11 @@ use std::{collections::BTreeSet, io, net::IpAddr};
 use libc::NETLINK_NETFILTER;
 
 use crate::{
-    LINK_LOCAL,
+    Error, LINK_LOCAL,
     link::LOOPBACK,
     log::{HELD_SYNS, Log, LogSocket},
-    netlink::{Netlink, Refused},
-    nftables::{self, Chain, Family, Hook, Rule, Set, Table},
+    netlink::Netlink,
+    nftables::{self, Chain, End, Family, Hook, Rule, Set, Table},
     policy,
 };
 
@@ -40,13 +40,13 @@ pub(crate) struct Groups {
 impl Groups {
     /// Listens to unused groups of the calling thread's namespace, and checks that the kernel supports the
     /// rules.
-    pub fn open() -> Result<(Self, Vec<LogSocket>), Refused> {
+    pub fn open() -> Result<(Self, Vec<LogSocket>), Error> {
         let listen = |range: u16| {
             let first = HELD_SYNS + range * SHARDS;
             let logs = (first..first + SHARDS).map(|group| Log::open(&[group], COPIED_BYTES));
-            Ok((Self { first }, logs.collect::<Result<Vec<_>, Refused>>()?))
+            Ok((Self { first }, logs.collect::<Result<Vec<_>, Error>>()?))
         };
-        let is_taken = |refused: &Refused| refused.source.kind() == io::ErrorKind::PermissionDenied;
+        let is_taken = |refused: &Error| refused.source.kind() == io::ErrorKind::PermissionDenied;
         let (groups, logs) = (1..RANGES).fold(listen(0), |opened, range| match opened {
             Err(refused) if is_taken(&refused) => listen(range),
             opened => opened,
@@ -81,11 +81,7 @@ impl Groups {
                 .log(self.first + number);
             verdict(logged)
         };
-        Chain {
-            name: HOLD.into(),
-            hook: None,
-            rules: (0..SHARDS).map(shard).collect(),
-        }
+        Chain::regular(HOLD, (0..SHARDS).map(shard).collect())
     }
 }
 
@@ -102,23 +98,23 @@ pub(crate) struct ForwardTable {
 
 impl ForwardTable {
     /// Opens the owning socket in the calling thread's namespace.
-    pub fn open(groups: Groups) -> Result<Self, Refused> {
-        let owner = Netlink::open(NETLINK_NETFILTER).map_err(Refused::of("open netlink for nftables"))?;
+    pub fn open(groups: Groups) -> Result<Self, Error> {
+        let owner = Netlink::open(NETLINK_NETFILTER).map_err(Error::during("open netlink for nftables"))?;
         Ok(Self { groups, owner })
     }
 
     /// Holds SYNs to the IPv4 addresses among `hosts`, once network policies have let them pass.
-    pub fn set(&mut self, hosts: &BTreeSet<IpAddr>) -> Result<(), Refused> {
+    pub fn set(&mut self, hosts: &BTreeSet<IpAddr>) -> Result<(), Error> {
         const HOSTS: &str = "hosts";
         let single = |host: &IpAddr| ipnet::IpNet::from(*host).into();
         let ranges = policy::merged(hosts.iter().filter(|host| host.is_ipv4()).map(single).collect());
-        let forward = vec![syn().destination_in(Family::V4, HOSTS).jump(HOLD)];
+        let forward = vec![syn().address_in(Family::V4, End::To, HOSTS).jump(HOLD)];
         let table = Table {
             name: &format!("skiff-hold-{}", self.groups.first),
             family: Family::V4,
             sets: vec![Set {
                 name: HOSTS.into(),
-                ranges: ranges.iter().map(|range| (range.first, range.last)).collect(),
+                ranges,
             }],
             chains: vec![
                 self.groups.hold_chain(Family::V4),

@@ -125,11 +125,7 @@ impl Translation {
             Changes::of(TABLE)
         };
         changes = match known {
-            None => changes.chain(&Chain {
-                name: name.clone(),
-                hook: None,
-                rules: rules(excluded),
-            }),
+            None => changes.chain(&Chain::regular(&name, rules(excluded))),
             Some(known) if known.excluded != excluded => changes.flush(&name).rules(&name, &rules(excluded)),
             Some(_) => changes,
         };
@@ -168,9 +164,12 @@ impl Translation {
         }
         // The whole table is removed with its last front.
         let is_last = watched.by_number.len() == fronts.len();
-        let commit = move || match is_last {
-            true => nftables::remove(TABLE, Family::V4),
-            false => changes.commit(),
+        let commit = move || {
+            if is_last {
+                nftables::remove(TABLE, Family::V4)
+            } else {
+                changes.commit()
+            }
         };
         self.node.run(commit).await?.map_err(|refused| refused.source)?;
         known.fronts -= fronts.len();

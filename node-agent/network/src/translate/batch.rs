@@ -48,7 +48,7 @@ impl Change {
     fn commit(&self) -> io::Result<u64> {
         let given = self.read_given()?;
         self.add_to(Changes::of(TABLE)).commit().map_err(|refused| {
-            debug!(what = refused.what, "the kernel refused");
+            debug!(what = refused.operation, "the kernel refused");
             refused.source
         })?;
         Ok(given)

@@ -6,7 +6,7 @@ use std::{
     net::{Ipv4Addr, SocketAddrV4},
 };
 
-use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST};
+use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use skiff_netns_proxy::Front;
 
 use super::table::protocol_number;
@@ -45,12 +45,8 @@ pub(super) struct Entry {
 }
 
 fn request(what: &str, kind: u16, flags: u16, attributes: &Attributes) -> Request {
-    Request {
-        what: what.into(),
-        kind: (SUBSYSTEM << 8) | kind,
-        flags: flags | NLM_F_REQUEST,
-        body: [&[libc::AF_INET as u8, 0, 0, 0], &attributes.0[..]].concat(),
-    }
+    let header = [libc::AF_INET as u8, 0, 0, 0];
+    Request::netfilter(what, (SUBSYSTEM << 8) | kind, flags, header, attributes)
 }
 
 impl Entry {

@@ -50,12 +50,12 @@ use tracing::{debug, warn};
 
 pub(crate) use self::table::protocol_number;
 use crate::{
-    Pods,
+    Error, Pods,
     added_ranges::AddedRanges,
     log::{Log, LoggedPacket},
-    netlink::Refused,
     nftables::{self, Family},
     policy::{self, Flow},
+    run_in,
 };
 use denials::Denials;
 pub(crate) use table::set_up;
@@ -114,9 +114,8 @@ impl Translation {
         added: &AddedRanges,
         rules: &policy::Shared,
         clients: Pods,
-    ) -> Result<Self, Refused> {
-        let entered = Refused::of("enter the node namespace");
-        let made = node.run(move || -> Result<_, Refused> {
+    ) -> Result<Self, Error> {
+        let made = run_in(node, move || {
             let log = Log::open(&group::ALL, HEADERS);
             // A table whose failures cannot be monitored is not kept. Neither is one whose counters cannot be
             // read; the proxy fills the new one.
@@ -127,7 +126,7 @@ impl Translation {
             nftables::remove(activity::TABLE, Family::V4)?;
             Ok((log?, is_earlier))
         });
-        let (log, is_earlier) = made.await.map_err(entered)??;
+        let (log, is_earlier) = made.await?;
         Ok(Self {
             node: Arc::clone(node),
             pods,
@@ -136,7 +135,7 @@ impl Translation {
             rules: Arc::clone(rules),
             denials: Denials::default(),
             log: parking_lot::Mutex::new(Some(Arc::new(
-                log.watched().map_err(Refused::of("watch logged packets"))?,
+                log.watched().map_err(Error::during("watch logged packets"))?,
             ))),
             clients,
             fronts: Mutex::default(),

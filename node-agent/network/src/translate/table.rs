@@ -12,8 +12,7 @@ use skiff_netns_proxy::{Front, Protocol, Turns};
 
 use super::packet::{ACK, FIN, RST, SYN};
 use crate::{
-    kept_clients, link,
-    netlink::Refused,
+    Error, kept_clients, link,
     nftables::{self, ASSURED, CONFIRMED, Chain, Changes, Direction, Family, Hook, Key, Rule, SEEN_REPLY},
 };
 
@@ -70,11 +69,8 @@ pub(super) fn number(front: Front) -> u32 {
     let protocol = protocol_number(front.protocol);
     let port = front.address.port().to_be_bytes();
     let bytes = [&front.address.ip().octets()[..], &port, &[protocol]].concat();
-    let hash = bytes.iter().fold(0x811c_9dc5_u32, |hash, byte| {
-        (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
-    });
     // The lower marks are those of connections that are not translated.
-    hash.max(kept_clients::MARK + 1)
+    crate::stable_hash(&bytes).max(kept_clients::MARK + 1)
 }
 
 pub(crate) fn protocol_number(protocol: Protocol) -> u8 {
@@ -115,7 +111,7 @@ fn count_chain(number: u32) -> String {
 }
 
 /// Creates the table without any front, and tunes connection tracking.
-pub(crate) fn set_up(pods: Ipv4Net) -> Result<(), Refused> {
+pub(crate) fn set_up(pods: Ipv4Net) -> Result<(), Error> {
     let made = make_table(pods)
         .and_then(|()| try_out())
         // The sysctls exist only once connection tracking is loaded.
@@ -127,7 +123,7 @@ pub(crate) fn set_up(pods: Ipv4Net) -> Result<(), Refused> {
     made
 }
 
-fn make_table(pods: Ipv4Net) -> Result<(), Refused> {
+fn make_table(pods: Ipv4Net) -> Result<(), Error> {
     Changes::recreate(TABLE)
         .map(FRONTS, Key::Destination(0, NOWHERE))
         .map(CONNECTIONS, Key::Mark(0))
@@ -155,18 +151,17 @@ fn make_table(pods: Ipv4Net) -> Result<(), Refused> {
 }
 
 /// Adds and removes a dummy front, to check that the kernel supports fronts and the policies about them.
-fn try_out() -> Result<(), Refused> {
+fn try_out() -> Result<(), Error> {
     let turns = Turns {
         backends: vec![NOWHERE],
         others: 1,
         is_alone: false,
     };
     let none = Turns::default();
-    let refused = Chain {
-        name: "refused".into(),
-        hook: None,
-        rules: vec![Rule::new().protocol(libc::IPPROTO_TCP as u8).reset()],
-    };
+    let refused = Chain::regular(
+        "refused",
+        vec![Rule::new().protocol(libc::IPPROTO_TCP as u8).reset()],
+    );
     for protocol in [Protocol::Tcp, Protocol::Udp] {
         let front = Front {
             protocol,
@@ -183,7 +178,7 @@ fn try_out() -> Result<(), Refused> {
     Ok(())
 }
 
-fn tune_tracking() -> Result<(), Refused> {
+fn tune_tracking() -> Result<(), Error> {
     for (name, value) in [
         ("netfilter/nf_conntrack_acct", "1"),
         // A packet that looks odd to connection tracking would not be translated, and reset the connection.
@@ -191,7 +186,7 @@ fn tune_tracking() -> Result<(), Refused> {
         // Entries of ended connections are for stragglers only, and there is room for 262 144 of all kinds.
         ("netfilter/nf_conntrack_tcp_timeout_time_wait", "10"),
     ] {
-        link::sysctl(name, value).map_err(Refused::of("set up connection tracking"))?;
+        link::sysctl(name, value).map_err(Error::during("set up connection tracking"))?;
     }
     Ok(())
 }
@@ -237,11 +232,6 @@ pub(super) fn add_change(
     for backend in without(&after.backends, &before.backends) {
         changes = changes.chain(&to_backend(number, protocol, backend));
     }
-    let chain = |name: &str, rules| Chain {
-        name: name.into(),
-        hook: None,
-        rules,
-    };
     let limit = (front.protocol == Protocol::Udp).then(|| (flow_set(number), flood_chain(number)));
     let turn_rules = || in_turns(number, after, limit.as_ref());
     match (before.backends.is_empty(), after.backends.is_empty()) {
@@ -249,12 +239,12 @@ pub(super) fn add_change(
         (true, false) => {
             if let Some((flows, flood)) = &limit {
                 let lost = vec![Rule::new().count().drop()];
-                changes = changes.counting_set(flows).chain(&chain(flood, lost));
+                changes = changes.counting_set(flows).chain(&Chain::regular(flood, lost));
             }
             changes = changes
-                .chain(&chain(&turns, turn_rules()))
-                .chain(&chain(&first, first_packets(after.is_alone)))
-                .chain(&chain(&counts, counted(number)))
+                .chain(&Chain::regular(&turns, turn_rules()))
+                .chain(&Chain::regular(&first, first_packets(after.is_alone)))
+                .chain(&Chain::regular(&counts, counted(number)))
                 .put(CONNECTIONS, Key::Mark(number), &counts)
                 .put(FRONTS, destination, &turns);
         }
@@ -305,10 +295,9 @@ fn in_turns(number: u32, turns: &Turns, limit: Option<&(String, String)>) -> Vec
 }
 
 fn to_backend(number: u32, protocol: u8, backend: SocketAddrV4) -> Chain {
-    Chain {
-        name: backend_chain(number, backend),
-        hook: None,
-        rules: vec![
+    Chain::regular(
+        &backend_chain(number, backend),
+        vec![
             // A pod's answers to itself would not pass through here to be translated back.
             Rule::new().from(IpAddr::V4(*backend.ip())).accept(),
             Rule::new()
@@ -317,7 +306,7 @@ fn to_backend(number: u32, protocol: u8, backend: SocketAddrV4) -> Chain {
                 .mark_connection(number)
                 .translate_to(backend.into()),
         ],
-    }
+    )
 }
 
 fn counted(number: u32) -> Vec<Rule> {
@@ -374,19 +363,19 @@ impl ChainCounters {
         self.0.is_empty()
     }
 
-    fn of(&self, chain: &str) -> &[nftables::Counter] {
+    fn in_chain(&self, chain: &str) -> &[nftables::Counter] {
         self.0.get(chain).map_or(&[], Vec::as_slice)
     }
 
     /// Connections that a backend was given for a front.
     pub fn connections(&self, number: u32, backend: SocketAddrV4) -> u64 {
-        let counters = self.of(&backend_chain(number, backend));
+        let counters = self.in_chain(&backend_chain(number, backend));
         counters.first().map_or(0, |counter| counter.packets)
     }
 
     /// First datagrams that were lost because their client began too many flows.
     pub fn lost(&self, number: u32) -> u64 {
-        let counters = self.of(&flood_chain(number));
+        let counters = self.in_chain(&flood_chain(number));
         counters.first().map_or(0, |counter| counter.packets)
     }
 
@@ -394,7 +383,7 @@ impl ChainCounters {
     pub fn data(&self, number: u32, headers: u16) -> [u64; 2] {
         let data =
             |counter: &nftables::Counter| counter.bytes.saturating_sub(counter.packets * u64::from(headers));
-        match self.of(&count_chain(number)) {
+        match self.in_chain(&count_chain(number)) {
             [to, from, ..] => [data(to), data(from)],
             _ => [0, 0],
         }

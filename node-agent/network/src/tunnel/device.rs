@@ -9,14 +9,12 @@ use std::{
 };
 
 use super::offload::{HEADER_BYTES, Header};
-use crate::{link, netlink::Refused, nftables::Family};
+use crate::{Error, link, nftables::Family};
 
 /// Name of the tunnel's interface.
 pub(crate) const INTERFACE: &str = "tunnel";
-/// The far end of an interface that is a veth pair.
-fn far_end(name: &str) -> String {
-    format!("{name}-far")
-}
+/// The far end of the interface, if that is a veth pair.
+const FAR_END: &str = "tunnel-far";
 
 /// Length of an Ethernet header.
 const ETHERNET_BYTES: usize = 14;
@@ -41,27 +39,27 @@ pub(crate) struct Device {
 }
 
 impl Device {
-    /// Makes the interface `name` for packets of these families in the calling thread's namespace; an earlier
+    /// Makes the interface for packets of these families in the calling thread's namespace; an earlier
     /// agent's interface is removed first.
-    pub fn open(name: &str, mtu: u32, families: &[Family]) -> Result<Self, Refused> {
-        link::delete(name)?;
-        let device = match skiff_sys::net::open_tun(name) {
+    pub fn open(mtu: u32, families: &[Family]) -> Result<Self, Error> {
+        link::delete(INTERFACE)?;
+        let device = match skiff_sys::net::open_tun(INTERFACE) {
             Ok(tun) => Self {
                 file: tun.into(),
                 ethernet: None,
                 kind: Kind::Tun,
             },
-            Err(error) => Self::open_veth(name, families, &error)?,
+            Err(error) => Self::open_veth(families, &error)?,
         };
-        set_mtu(name, mtu)?;
-        let index = link::index_of(name)?;
+        set_mtu(mtu)?;
+        let index = link::index_of(INTERFACE)?;
         link::ensure(&[link::set_up(index)])?;
         Ok(device)
     }
 
     /// Uses the interface of a predecessor, so that its routes and queued packets stay.
-    pub fn adopt(name: &str, mtu: u32, file: OwnedFd) -> Result<Self, Refused> {
-        set_mtu(name, mtu)?;
+    pub fn adopt(mtu: u32, file: OwnedFd) -> Result<Self, Error> {
+        set_mtu(mtu)?;
         // The descriptor is either a packet socket or a TUN device.
         if rustix::net::sockopt::socket_type(&file).is_err() {
             return Ok(Self {
@@ -72,30 +70,28 @@ impl Device {
         }
         let reason = File::options().write(true).open("/dev/net/tun").err();
         Self::of_veth(
-            name,
             file,
             &reason.unwrap_or_else(|| io::Error::other("unusable when the node started")),
         )
     }
 
-    fn open_veth(name: &str, families: &[Family], reason: &io::Error) -> Result<Self, Refused> {
-        let far_end = far_end(name);
-        link::ensure(&[link::add_veth_without_arp(name, &far_end)])?;
-        let far = link::index_of(&far_end)?;
+    fn open_veth(families: &[Family], reason: &io::Error) -> Result<Self, Error> {
+        link::ensure(&[link::add_veth_without_arp(INTERFACE, FAR_END)])?;
+        let far = link::index_of(FAR_END)?;
         link::ensure(&[link::set_up(far)])?;
         let protocol = match families {
             [Family::V4] => libc::ETH_P_IP,
             _ => libc::ETH_P_ALL,
         };
         let socket = skiff_sys::net::packet_socket(far, protocol as u16)
-            .map_err(Refused::of("open a packet socket for the tunnel"))?;
-        Self::of_veth(name, socket, reason)
+            .map_err(Error::during("open a packet socket for the tunnel"))?;
+        Self::of_veth(socket, reason)
     }
 
-    fn of_veth(name: &str, socket: OwnedFd, reason: &io::Error) -> Result<Self, Refused> {
-        let near = link::find(name)
+    fn of_veth(socket: OwnedFd, reason: &io::Error) -> Result<Self, Error> {
+        let near = link::find(INTERFACE)
             .and_then(|found| found.ok_or_else(|| io::ErrorKind::NotFound.into()))
-            .map_err(Refused::of("find the tunnel's interface"))?;
+            .map_err(Error::during("find the tunnel's interface"))?;
         let mut ethernet = [0; ETHERNET_BYTES];
         // The frame is addressed to the interface itself, because the kernel would not route a frame for
         // another host.
@@ -164,11 +160,11 @@ impl AsRawFd for Device {
 }
 
 /// Sets the MTU of an interface made by [`Device::open`].
-pub(crate) fn set_mtu(name: &str, mtu: u32) -> Result<(), Refused> {
-    let mut requests = vec![link::set_mtu(link::index_of(name)?, mtu)];
+pub(crate) fn set_mtu(mtu: u32) -> Result<(), Error> {
+    let mut requests = vec![link::set_mtu(link::index_of(INTERFACE)?, mtu)];
     // The far end receives regardless of its MTU, but its MTU must not limit the other direction. Only a veth
     // pair has a far end.
-    if let Ok(far) = link::index_of(&far_end(name)) {
+    if let Ok(far) = link::index_of(FAR_END) {
         requests.push(link::set_mtu(far, mtu));
     }
     link::ensure(&requests)

@@ -50,9 +50,8 @@ pub use self::{device::Kind, peers::Peer};
 use crate::{
     Error,
     link::{self, Route},
-    netlink::Refused,
     nftables::Family,
-    run_in_node,
+    run_in,
 };
 
 /// WireGuard's overhead per packet, and that plus the outer IPv4 and UDP headers.
@@ -111,13 +110,13 @@ impl Tunnel {
     ) -> Result<Self, Error> {
         let name = format!(
             "device/{}/{}",
-            node.id().map_err(Error::of("identify the node namespace"))?,
+            node.id().map_err(Error::during("identify the node namespace"))?,
             device::INTERFACE
         );
         let inherited = sockets::claim(&name);
-        let device = run_in_node(node, move || match inherited {
-            Some(file) => Device::adopt(device::INTERFACE, mtu, file),
-            None => Device::open(device::INTERFACE, mtu, families),
+        let device = run_in(node, move || match inherited {
+            Some(file) => Device::adopt(mtu, file),
+            None => Device::open(mtu, families),
         })
         .await?;
         sockets::offer(name, &device);
@@ -149,7 +148,7 @@ impl Tunnel {
                 }
                 work(&shared);
             });
-            threads.push(thread.map_err(Error::of("start a thread of the tunnel"))?);
+            threads.push(thread.map_err(Error::during("start a thread of the tunnel"))?);
         }
         Ok(Self {
             shared,
@@ -172,7 +171,7 @@ impl Tunnel {
         let ranges: BTreeSet<IpNet> = wanted.iter().flat_map(|peer| peer.range.all()).collect();
         let gone: Vec<IpNet> = routes.difference(&ranges).copied().collect();
         let new: Vec<IpNet> = ranges.difference(&routes).copied().collect();
-        run_in_node(&self.node, move || -> Result<(), Refused> {
+        run_in(&self.node, move || {
             let device = Some(link::index_of(device::INTERFACE)?);
             let route = |range: &IpNet| Route {
                 device,
@@ -292,7 +291,7 @@ impl Tunnel {
 
     /// Sets the interface's MTU.
     pub async fn set_mtu(&self, mtu: u32) -> Result<(), Error> {
-        run_in_node(&self.node, move || device::set_mtu(device::INTERFACE, mtu)).await
+        run_in(&self.node, move || device::set_mtu(mtu)).await
     }
 }
 

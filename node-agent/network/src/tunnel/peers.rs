@@ -161,7 +161,7 @@ impl Link {
 #[derive(Default)]
 pub(crate) struct Peers {
     by_index: HashMap<u32, Arc<Link>>,
-    by_key: HashMap<[u8; 32], (u32, Arc<Link>)>,
+    by_key: HashMap<[u8; 32], Arc<Link>>,
     by_range: BTreeMap<IpAddr, Arc<Link>>,
     next_index: u32,
 }
@@ -177,22 +177,22 @@ impl Peers {
             let known = self
                 .by_key
                 .get(&peer.key)
-                .filter(|(_, link)| link.peer.range == peer.range && link.peer.name == peer.name);
-            let (index, link) = match known {
+                .filter(|link| link.peer.range == peer.range && link.peer.name == peer.name);
+            let link = match known {
                 // A peer's sessions survive a change of its address.
-                Some((index, link)) => {
+                Some(link) => {
                     link.announced_at(peer.endpoint);
-                    (*index, Arc::clone(link))
+                    Arc::clone(link)
                 }
                 None => {
                     new.next_index = (new.next_index + 1) & 0x00ff_ffff;
-                    (new.next_index, Arc::new(new_link(peer, new.next_index)))
+                    Arc::new(new_link(peer, new.next_index))
                 }
             };
-            new.by_index.insert(index, Arc::clone(&link));
+            new.by_index.insert(link.index, Arc::clone(&link));
             let ranges = peer.range.all().map(|range| (range.network(), Arc::clone(&link)));
             new.by_range.extend(ranges);
-            new.by_key.insert(peer.key, (index, link));
+            new.by_key.insert(peer.key, link);
         }
         new
     }
@@ -210,7 +210,7 @@ impl Peers {
     }
 
     pub fn by_key(&self, key: &[u8; 32]) -> Option<&Arc<Link>> {
-        self.by_key.get(key).map(|(_, link)| link)
+        self.by_key.get(key)
     }
 
     pub fn by_name(&self, name: &str) -> Option<&Arc<Link>> {

@@ -3,7 +3,6 @@
 use std::{
     io::{self, IoSlice, IoSliceMut},
     net::{SocketAddr, UdpSocket},
-    os::fd::AsRawFd,
     sync::atomic::{AtomicBool, Ordering},
 };
 
@@ -84,11 +83,7 @@ impl Socket {
     /// Sends the batch. Packets that the network refuses are dropped.
     pub fn send(&self, batch: &mut Batch) {
         if let Some(to) = batch.to.take() {
-            let is_sent = if batch.count == 1 {
-                false
-            } else {
-                self.send_segmented(batch, to)
-            };
+            let is_sent = batch.count != 1 && self.send_segmented(batch, to);
             if !is_sent {
                 for packet in batch.bytes.chunks(batch.size) {
                     // A packet that cannot be sent is lost as on any network.
@@ -142,23 +137,16 @@ impl Socket {
                 ControlMessageOwned::UdpGroSegments(size) => usize::try_from(size).ok(),
                 _ => None,
             });
-            (received.bytes, size, received.address.and_then(|a| address(&a)))
+            (
+                received.bytes,
+                size,
+                received.address.as_ref().and_then(skiff_socket::ip_address),
+            )
         };
         let from = from.ok_or(io::ErrorKind::InvalidData)?;
         let bytes = &buffer[..length];
         Ok((bytes.chunks(size.unwrap_or(length).max(1)), from))
     }
-}
-
-fn address(storage: &SockaddrStorage) -> Option<SocketAddr> {
-    let v4 = storage
-        .as_sockaddr_in()
-        .map(|a| SocketAddr::from((a.ip(), a.port())));
-    v4.or_else(|| {
-        storage
-            .as_sockaddr_in6()
-            .map(|a| SocketAddr::from((a.ip(), a.port())))
-    })
 }
 
 #[cfg(test)]

@@ -102,11 +102,7 @@ pub fn run(tests: &[Test]) -> ExitCode {
             .unwrap();
         let passed = outcome.status.success();
         let said = String::from_utf8_lossy(&outcome.stdout);
-        if let Some(reason) = said
-            .lines()
-            .find_map(|line| line.strip_prefix(UNAVAILABLE))
-            .filter(|_| passed)
-        {
+        if passed && let Some(reason) = said.lines().find_map(|line| line.strip_prefix(UNAVAILABLE)) {
             skiff_test_skip::report(test.name, reason);
             skipped += 1;
             continue;

@@ -236,11 +236,7 @@ impl<'a> Parser<'a> {
         if self.hosts > MAX_HOSTS {
             return Err(Fault::TooMany(MAX_HOSTS, "host names"));
         }
-        let Some(address) = entry.words[0]
-            .parse::<IpAddr>()
-            .ok()
-            .filter(|_| !names.is_empty())
-        else {
+        let (Ok(address), [_, ..]) = (entry.words[0].parse::<IpAddr>(), names) else {
             self.ignore(expected("ADDRESS NAME...", &entry.words.join(" ")));
             return Ok(());
         };
@@ -356,8 +352,10 @@ impl<'a> Parser<'a> {
         for word in words {
             let Ok(range) = word.parse::<IpNet>() else {
                 self.count_rule()?;
-                let zone = absolute(word).filter(|_| !word.contains('*'));
-                zones.push(zone.ok_or_else(|| expected("a zone", word))?);
+                match absolute(word) {
+                    Some(zone) if !word.contains('*') => zones.push(zone),
+                    _ => return Err(expected("a zone", word)),
+                }
                 continue;
             };
             let bits: u8 = if range.addr().is_ipv4() { 8 } else { 4 };
