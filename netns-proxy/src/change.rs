@@ -11,7 +11,7 @@ use tokio::sync::MutexGuard;
 
 use crate::{
     Port, PortError, PortKey, Proxy, Service, WeightedGroup,
-    port::{ExternalAddresses, ListenerScope, RunningPort, fronts},
+    port::{ExternalAddresses, ListenerScope, RunningPort, frontends},
 };
 
 /// The number of ports and backends at which a slice ends.
@@ -75,12 +75,12 @@ impl Proxy {
         let _changing = self.changing.lock(name.clone()).await;
         self.close_ports_except(name, &all_ports.iter().map(key).collect())
             .await;
-        let external = ExternalAddresses::of(&self.environment, &service);
+        let external = ExternalAddresses::new(&self.environment, &service);
         // Obsolete listeners are closed before any is opened: a port may move from one name or address to
         // another.
         let mut shared = Vec::new();
         for ports in slices(&all_ports) {
-            let (_turn, mut services) = self.take_turn(name).await;
+            let (_permit, mut services) = self.lock_for_slice(name).await;
             self.enforce_ownership(&mut services, &mut service, ports).await;
             let running = services.entry(name.clone()).or_default();
             let mut carried = Vec::new();
@@ -89,10 +89,10 @@ impl Proxy {
                     .entry(key(port))
                     .or_insert_with(|| RunningPort::new(&self.environment, name, port));
                 entry.set_backends(&port.backends, &service, groups);
-                carried.push((entry.shared(), fronts(&service, port)));
+                carried.push((entry.shared(), frontends(&service, port)));
             }
-            if let Some(carrier) = &self.environment.carrier {
-                carrier.carry(&carried).await;
+            if let Some(forwarder) = &self.environment.forwarder {
+                forwarder.carry(&carried).await;
             }
             for port in ports {
                 if let Some(entry) = running.get_mut(&key(port)) {
@@ -106,7 +106,7 @@ impl Proxy {
         self.ports.write().insert(name.clone(), shared);
         let mut outcome = Ok(());
         for ports in slices(&all_ports) {
-            let (_turn, mut services) = self.take_turn(name).await;
+            let (_permit, mut services) = self.lock_for_slice(name).await;
             self.enforce_ownership(&mut services, &mut service, ports).await;
             let running = services.entry(name.clone()).or_default();
             for port in ports {
@@ -139,7 +139,7 @@ impl Proxy {
             known.filter(|key| !wanted.contains(key)).cloned().collect()
         };
         for keys in unwanted.chunks(SLICE_SIZE / 2) {
-            let (_turn, mut services) = self.take_turn(name).await;
+            let (_permit, mut services) = self.lock_for_slice(name).await;
             let running = services.entry(name.to_owned()).or_default();
             let ports = Vec::from_iter(keys.iter().filter_map(|key| running.remove(key)));
             self.close(ports).await;
@@ -148,9 +148,9 @@ impl Proxy {
 
     /// Closes ports of one service.
     async fn close(&self, ports: Vec<RunningPort>) {
-        if let Some(carrier) = &self.environment.carrier {
-            let without_fronts = ports.iter().map(|port| (port.shared(), Vec::new()));
-            carrier.carry(&Vec::from_iter(without_fronts)).await;
+        if let Some(forwarder) = &self.environment.forwarder {
+            let without_frontends = ports.iter().map(|port| (port.shared(), Vec::new()));
+            forwarder.carry(&Vec::from_iter(without_frontends)).await;
         }
         for mut port in ports {
             port.close_listeners(&self.environment).await;
@@ -175,10 +175,10 @@ impl Proxy {
             let mut holders = Vec::from_iter(
                 sockets.filter_map(|to| listened.port_at(port.protocol, to, ListenerScope::Node)),
             );
-            if let Some(carrier) = &self.environment.carrier {
-                let mut fronts = fronts(service, port);
-                fronts.retain(|front| own.contains(&(*front.address.ip()).into()));
-                holders.extend(carrier.ports_at(&fronts).await);
+            if let Some(forwarder) = &self.environment.forwarder {
+                let mut frontends = frontends(service, port);
+                frontends.retain(|frontend| own.contains(&(*frontend.address.ip()).into()));
+                holders.extend(forwarder.ports_at(&frontends).await);
             }
             for holder in holders.iter().filter(|holder| holder.service != service.name) {
                 let numbers = displaced.entry(holder.service.clone()).or_default();
@@ -196,10 +196,10 @@ impl Proxy {
     }
 
     /// Waits until the namespace of the service `name` may apply one slice.
-    async fn take_turn(&self, name: &str) -> (Permit, MutexGuard<'_, Services>) {
-        let turn = self.slices.acquire(namespace_of(name)).await;
+    async fn lock_for_slice(&self, name: &str) -> (Permit, MutexGuard<'_, Services>) {
+        let permit = self.slices.acquire(namespace_of(name)).await;
         let services = self.services.lock().await;
-        (turn, services)
+        (permit, services)
     }
 }
 
@@ -212,20 +212,20 @@ mod tests {
 
     use super::*;
     use crate::{
-        Backend, Config, Counts, Dialer, Failure, Front, Handover, Protocol, Translator, Turns,
+        Backend, Config, Counts, Dialer, Failure, Frontend, Handover, Protocol, RoundRobin, Translator,
         kernel::MAX_CHAINS, netns::Namespace,
     };
 
     /// A kernel that records its transactions.
     #[derive(Default)]
-    struct Recorder(Mutex<Vec<Vec<(Front, Turns)>>>);
+    struct Recorder(Mutex<Vec<Vec<(Frontend, RoundRobin)>>>);
 
     #[async_trait::async_trait]
     impl Translator for Recorder {
         fn reaches(&self, _: Protocol, _: IpAddr) -> bool {
             true
         }
-        async fn set(&self, changes: &[(Front, Turns)]) -> Vec<io::Result<()>> {
+        async fn set(&self, changes: &[(Frontend, RoundRobin)]) -> Vec<io::Result<()>> {
             self.0.lock().push(changes.to_vec());
             tokio::task::yield_now().await;
             changes.iter().map(|_| Ok(())).collect()
@@ -233,17 +233,17 @@ mod tests {
         async fn failure(&self) -> io::Result<Failure> {
             pending().await
         }
-        async fn again(&self, _: Failure) {}
-        async fn watch(&self, _: &[Front], _: Option<Vec<IpNet>>) -> io::Result<()> {
+        async fn retry(&self, _: Failure) {}
+        async fn watch(&self, _: &[Frontend], _: Option<Vec<IpNet>>) -> io::Result<()> {
             Ok(())
         }
-        async fn idle_times(&self) -> io::Result<HashMap<Front, Duration>> {
+        async fn idle_times(&self) -> io::Result<HashMap<Frontend, Duration>> {
             Ok(HashMap::new())
         }
-        async fn counts(&self) -> io::Result<HashMap<Front, Counts>> {
+        async fn counts(&self) -> io::Result<HashMap<Frontend, Counts>> {
             Ok(HashMap::new())
         }
-        async fn connect_times(&self) -> io::Result<Vec<(Front, Duration)>> {
+        async fn connect_times(&self) -> io::Result<Vec<(Frontend, Duration)>> {
             Ok(Vec::new())
         }
     }
@@ -324,7 +324,7 @@ mod tests {
             let changes = kernel.0.lock().concat();
             let last = changes
                 .iter()
-                .rfind(|(front, _)| front.address.port() == at.port());
+                .rfind(|(frontend, _)| frontend.address.port() == at.port());
             assert_eq!(last.unwrap().1.backends.len(), 2, "{step}");
         };
         check("the takeover");
@@ -339,7 +339,7 @@ mod tests {
         let kernel = Arc::default();
         let proxy = start(&kernel);
         proxy.set(service("red/wide", 3, 100, 500)).await.unwrap();
-        let chains = |changes: &[Vec<(Front, Turns)>]| -> usize {
+        let chains = |changes: &[Vec<(Frontend, RoundRobin)>]| -> usize {
             let all = changes.iter().flatten();
             all.map(|(_, turns)| turns.backends.len()).sum()
         };

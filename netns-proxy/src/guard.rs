@@ -33,7 +33,7 @@ impl From<Reserved> for io::Error {
 
 /// A guard's answer about one listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ruling {
+pub enum PortDecision {
     /// The listener may be open.
     Granted,
     /// The listener stays closed, and that is no fault. For example, its address is another machine's.
@@ -45,11 +45,11 @@ pub enum Ruling {
 /// Decides which listeners are allowed in the host namespace.
 pub trait PortGuard: Send + Sync + 'static {
     /// Rules on one listener of the service or server with this name. An unspecified address stands for all.
-    fn rule(&self, name: &str, protocol: Protocol, address: SocketAddr) -> Ruling;
+    fn rule(&self, name: &str, protocol: Protocol, address: SocketAddr) -> PortDecision;
 
     /// Removes the addresses at which every listener of the service with this name would be omitted, so that
     /// they are not visited for each of its ports.
-    fn sift(&self, _name: &str, _addresses: &mut Vec<IpAddr>) {}
+    fn retain_claimed(&self, _name: &str, _addresses: &mut Vec<IpAddr>) {}
 }
 
 /// The times at which TCP listeners on the host have closed. A connection outlives its listener, so a client

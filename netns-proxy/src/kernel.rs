@@ -2,13 +2,13 @@
 //! a backend's, and the proxy sees neither the connection's bytes nor its end.
 //!
 //! ```text
-//! client ─► service address ─┬─ in turns ─► a sound backend that it reaches      the kernel, by a [`Translator`]
+//! client ─► service address ─┬─ round robin ─► a healthy backend that it reaches   the kernel, by a [`Translator`]
 //!                            └─ all others ─► the proxy's listener ─► any backend
 //! ```
 //!
-//! The proxy still decides: [`Carrier`] gives turns (slots in the kernel's round robin) to the backends that
+//! The proxy still decides: [`KernelForwarder`] gives slots in the kernel's round robin to the backends that
 //! the kernel reaches and that have not failed lately. A backend that refuses, stays silent or resets is
-//! reported back and loses its turns at once, and the connection is retried. It regains them once the proxy
+//! reported back and loses its slots at once, and the connection is retried. It regains them once the proxy
 //! has connected to it, or for UDP after a pause. Services that need a decision per connection (client
 //! affinity) stay with the proxy, and so do the ports of a namespace beyond its share of the kernel's table.
 
@@ -35,9 +35,9 @@ use crate::{Protocol, change::namespace_of, metrics::add, port::Shared};
 /// The budget of chains in the kernel's table. The kernel checks the whole table in every transaction, so
 /// the chains of one namespace slow the changes of all.
 pub(crate) const MAX_CHAINS: usize = 32_768;
-/// The chains of a front, besides one for each backend.
-const CHAINS_PER_FRONT: usize = 3;
-/// The backends that a UDP front keeps if its namespace has no room for all.
+/// The chains of a frontend, besides one for each backend.
+const CHAINS_PER_FRONTEND: usize = 3;
+/// The backends that a UDP frontend keeps if its namespace has no room for all.
 const FEWEST_UDP_BACKENDS: usize = 4;
 
 /// The most connections between two resets by a backend with which the resets still count as consecutive.
@@ -45,8 +45,8 @@ const BETWEEN_RESETS: u64 = 3;
 
 /// A service address that the kernel may translate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Front {
-    /// Protocol.
+pub struct Frontend {
+    /// The transport protocol.
     pub protocol: Protocol,
     /// Service address and port.
     pub address: SocketAddrV4,
@@ -69,11 +69,11 @@ pub enum FailureKind {
 #[derive(Debug)]
 pub struct Failure {
     /// The address that the client connected to.
-    pub front: Front,
-    /// The backend whose turn it was.
+    pub frontend: Frontend,
+    /// The backend that the kernel chose.
     pub backend: SocketAddrV4,
     /// The kind of failure.
-    pub trouble: FailureKind,
+    pub kind: FailureKind,
     /// Whether the client has not seen the failure, and waits for another backend.
     pub waits: bool,
     /// The packet that revealed the failure, from its IP header on.
@@ -82,17 +82,17 @@ pub struct Failure {
 
 /// The round-robin schedule for new connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Turns {
-    /// One entry per turn; a backend that is listed twice has two.
+pub struct RoundRobin {
+    /// One entry per slot; a backend that is listed twice has two.
     pub backends: Vec<SocketAddrV4>,
-    /// Turns of the proxy.
+    /// Slots of the proxy.
     pub others: u32,
     /// Whether there is no other backend, not even a failed one. The only backend's refusal reaches the
     /// client.
     pub is_alone: bool,
 }
 
-/// The kernel's counters for a front.
+/// The kernel's counters for a frontend.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Bytes from clients.
@@ -104,7 +104,7 @@ pub struct Counts {
     /// Connections that a policy of this node denied, and UDP flows that were dropped because their client
     /// had too many.
     pub failures: u64,
-    /// Total connections of each backend that currently has turns.
+    /// Total connections of each backend that currently has slots.
     pub given: HashMap<SocketAddrV4, u64>,
     /// The connections in `given` that a policy of this node denied.
     pub denied: HashMap<SocketAddrV4, u64>,
@@ -118,11 +118,11 @@ pub trait Translator: Send + Sync + 'static {
     /// Whether it can send packets to a backend.
     fn reaches(&self, protocol: Protocol, backend: IpAddr) -> bool;
 
-    /// Distributes new connections to each front over backends in turns. Without backends, translation stops.
-    /// Established TCP connections continue. No front may be listed twice.
+    /// Distributes new connections to each frontend over backends by round robin. Without backends,
+    /// translation stops. Established TCP connections continue. No frontend may be listed twice.
     ///
     /// Returns the outcome of each change. Where the kernel refused it, the previous setting stays in force.
-    async fn set(&self, changes: &[(Front, Turns)]) -> Vec<io::Result<()>>;
+    async fn set(&self, changes: &[(Frontend, RoundRobin)]) -> Vec<io::Result<()>>;
 
     /// Waits for the next failure.
     ///
@@ -130,55 +130,55 @@ pub trait Translator: Send + Sync + 'static {
     /// No further failures will be reported.
     async fn failure(&self) -> io::Result<Failure>;
 
-    /// Retries the failed connection with the current turns.
-    async fn again(&self, failure: Failure);
+    /// Retries the failed connection with the current slots.
+    async fn retry(&self, failure: Failure);
 
     /// Returns the counters.
     ///
     /// # Errors
     /// The kernel refused the request.
-    async fn counts(&self) -> io::Result<HashMap<Front, Counts>>;
+    async fn counts(&self) -> io::Result<HashMap<Frontend, Counts>>;
 
     /// Returns TCP connect times: a sample of the connections since the last call, from the last minute at
     /// most.
     ///
     /// # Errors
     /// The kernel refused the request.
-    async fn connect_times(&self) -> io::Result<Vec<(Front, Duration)>>;
+    async fn connect_times(&self) -> io::Result<Vec<(Frontend, Duration)>>;
 
-    /// Records when the connections to these TCP fronts end, except those of `excluded` clients. `None` stops
-    /// that. The fronts of one address share the list that was given last.
+    /// Records when the connections to these TCP frontends end, except those of `excluded` clients. `None`
+    /// stops that. The frontends of one address share the list that was given last.
     ///
     /// # Errors
     /// The kernel refused the change.
-    async fn watch(&self, fronts: &[Front], excluded: Option<Vec<IpNet>>) -> io::Result<()>;
+    async fn watch(&self, frontends: &[Frontend], excluded: Option<Vec<IpNet>>) -> io::Result<()>;
 
-    /// Returns the watched fronts that have no connection, not even a SYN under way, with the time since
+    /// Returns the watched frontends that have no connection, not even a SYN under way, with the time since
     /// their last.
     ///
     /// # Errors
     /// The kernel refused the request.
-    async fn idle_times(&self) -> io::Result<HashMap<Front, Duration>>;
+    async fn idle_times(&self) -> io::Result<HashMap<Frontend, Duration>>;
 }
 
-/// The state of a front as programmed into the kernel.
-struct FrontState {
+/// The state of a frontend as programmed into the kernel.
+struct FrontendState {
     port: Arc<Shared>,
-    turns: Turns,
+    round_robin: RoundRobin,
     /// Whether the kernel refused the last change.
     is_stale: bool,
     /// The connection count at the last check.
     connections: u64,
     in_flight: HashMap<SocketAddrV4, u64>,
-    /// The number of chains that the front is charged for, and the charge.
+    /// The number of chains that the frontend is charged for, and the charge.
     charge: Option<(usize, Charge)>,
 }
 
-impl FrontState {
+impl FrontendState {
     fn new(port: &Arc<Shared>) -> Self {
         Self {
             port: Arc::clone(port),
-            turns: Turns::default(),
+            round_robin: RoundRobin::default(),
             is_stale: false,
             connections: 0,
             in_flight: HashMap::new(),
@@ -186,14 +186,15 @@ impl FrontState {
         }
     }
 
-    /// Charges the port's namespace for the chains of `turns`, and returns whether it has room for them.
-    fn charge(&mut self, chains: &Allowance, turns: &Turns) -> bool {
-        if turns.backends.is_empty() {
+    /// Charges the port's namespace for the chains of `round_robin`, and returns whether it has room for
+    /// them.
+    fn charge(&mut self, chains: &Allowance, round_robin: &RoundRobin) -> bool {
+        if round_robin.backends.is_empty() {
             self.charge = None;
             return true;
         }
-        // The turns of one backend are adjacent.
-        let needed = CHAINS_PER_FRONT + turns.backends.chunk_by(|one, other| one == other).count();
+        // The slots of one backend are adjacent.
+        let needed = CHAINS_PER_FRONTEND + round_robin.backends.chunk_by(|one, other| one == other).count();
         if self.charge.as_ref().is_none_or(|(charged, _)| *charged != needed) {
             // The old charge is returned first, because it counts against the new one.
             self.charge = None;
@@ -204,32 +205,33 @@ impl FrontState {
     }
 }
 
-/// Bounds of the interval between rebalancing checks, which give more turns to backends with fewer
+/// Bounds of the interval between rebalancing checks, which give more slots to backends with fewer
 /// connections. The interval grows while no new connections arrive.
 const MIN_REBALANCE_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_REBALANCE_INTERVAL: Duration = Duration::from_secs(16);
 
-/// Keeps the kernel's turns in sync with the balancers.
-pub(crate) struct Carrier {
+/// Keeps the kernel's round robins in sync with the balancers.
+pub(crate) struct KernelForwarder {
     translator: Arc<dyn Translator>,
-    /// The programmed fronts. The lock is held during kernel updates, so that the last update is the newest.
-    fronts: Mutex<HashMap<Front, FrontState>>,
+    /// The programmed frontends. The lock is held during kernel updates, so that the last update is the
+    /// newest.
+    frontends: Mutex<HashMap<Frontend, FrontendState>>,
     chains: Allowance,
     changed: UnboundedSender<Arc<Shared>>,
 }
 
-impl Carrier {
+impl KernelForwarder {
     /// Starts listening to failures. Ends with the handle.
     pub fn start(translator: Arc<dyn Translator>) -> (Arc<Self>, AbortOnDropHandle<()>) {
         let (changed, changes) = unbounded_channel();
-        let carrier = Arc::new(Self {
+        let forwarder = Arc::new(Self {
             translator,
-            fronts: Mutex::default(),
+            frontends: Mutex::default(),
             chains: Allowance::new(MAX_CHAINS),
             changed,
         });
-        let task = tokio::spawn(Arc::clone(&carrier).follow(changes));
-        (carrier, AbortOnDropHandle::new(task))
+        let task = tokio::spawn(Arc::clone(&forwarder).follow(changes));
+        (forwarder, AbortOnDropHandle::new(task))
     }
 
     /// Returns the channel for ports whose balancer state has changed.
@@ -237,71 +239,71 @@ impl Carrier {
         self.changed.clone()
     }
 
-    /// Has the kernel forward each of these ports, which are of one service, on exactly its fronts.
-    pub async fn carry(&self, ports: &[(Arc<Shared>, Vec<Front>)]) {
-        let mut fronts = self.fronts.lock().await;
+    /// Has the kernel forward each of these ports, which are of one service, on exactly its frontends.
+    pub async fn carry(&self, ports: &[(Arc<Shared>, Vec<Frontend>)]) {
+        let mut frontends = self.frontends.lock().await;
         let mut ended = Vec::new();
         let mut emptied = Vec::new();
         for (port, wanted) in ports {
-            let before = std::mem::replace(&mut *port.fronts.lock(), wanted.clone());
-            for front in before.into_iter().filter(|front| !wanted.contains(front)) {
+            let before = std::mem::replace(&mut *port.frontends.lock(), wanted.clone());
+            for frontend in before.into_iter().filter(|frontend| !wanted.contains(frontend)) {
                 // Another service may have got the address meanwhile.
-                if let Entry::Occupied(entry) = fronts.entry(front)
+                if let Entry::Occupied(entry) = frontends.entry(frontend)
                     && Arc::ptr_eq(&entry.get().port, port)
                 {
-                    ended.push(front);
-                    if entry.remove().turns != Turns::default() {
-                        emptied.push((front, Turns::default()));
+                    ended.push(frontend);
+                    if entry.remove().round_robin != RoundRobin::default() {
+                        emptied.push((frontend, RoundRobin::default()));
                     }
                 }
             }
         }
-        self.set_turns(&emptied).await;
+        self.set_round_robins(&emptied).await;
         self.watch(&ended, None).await;
         let wanted = ports.iter().flat_map(|(_, wanted)| wanted).copied();
-        let streams = Vec::from_iter(wanted.filter(|front| front.protocol == Protocol::Tcp));
+        let streams = Vec::from_iter(wanted.filter(|frontend| frontend.protocol == Protocol::Tcp));
         if let Some((port, _)) = ports.first() {
             self.watch(&streams, port.gate.excluded()).await;
         }
-        self.renew(&mut fronts, ports).await;
+        self.renew(&mut frontends, ports).await;
     }
 
-    /// Returns the ports that have these fronts.
-    pub async fn ports_at(&self, wanted: &[Front]) -> Vec<Arc<Shared>> {
-        let fronts = self.fronts.lock().await;
-        let found = wanted.iter().filter_map(|front| fronts.get(front));
+    /// Returns the ports that have these frontends.
+    pub async fn ports_at(&self, wanted: &[Frontend]) -> Vec<Arc<Shared>> {
+        let frontends = self.frontends.lock().await;
+        let found = wanted.iter().filter_map(|frontend| frontends.get(frontend));
         found.map(|carried| Arc::clone(&carried.port)).collect()
     }
 
-    async fn watch(&self, fronts: &[Front], excluded: Option<Vec<IpNet>>) {
-        let Some(first) = fronts.first() else { return };
-        if let Err(error) = self.translator.watch(fronts, excluded).await {
-            warn!(front = %first.address, %error, "failed to watch a Service's kernel-forwarded connections");
+    async fn watch(&self, frontends: &[Frontend], excluded: Option<Vec<IpNet>>) {
+        let Some(first) = frontends.first() else { return };
+        if let Err(error) = self.translator.watch(frontends, excluded).await {
+            warn!(frontend = %first.address, %error, "failed to watch a Service's kernel-forwarded connections");
         }
     }
 
     /// Returns the idle times of the Services that hold clients; `None` for one that may have a connection.
     pub async fn idle_times(&self) -> BTreeMap<String, Option<Duration>> {
-        let fronts: Vec<_> = {
-            let fronts = self.fronts.lock().await;
-            let holding = fronts.iter().filter(|(_, carried)| carried.port.holds());
+        let frontends: Vec<_> = {
+            let frontends = self.frontends.lock().await;
+            let holding = frontends.iter().filter(|(_, carried)| carried.port.holds());
             holding
-                .map(|(front, carried)| (*front, carried.port.gate.service.clone(), carried.is_stale))
+                .map(|(frontend, carried)| (*frontend, carried.port.gate.service.clone(), carried.is_stale))
                 .collect()
         };
         let mut services = BTreeMap::new();
-        if fronts.is_empty() {
+        if frontends.is_empty() {
             return services;
         }
         let times = self.translator.idle_times().await.unwrap_or_else(|error| {
             warn!(%error, "failed to list kernel-forwarded connections");
             HashMap::new()
         });
-        for (front, service, is_stale) in fronts {
+        for (frontend, service, is_stale) in frontends {
             let time = if is_stale {
                 None
             } else {
-                times.get(&front).copied()
+                times.get(&frontend).copied()
             };
             let least = services.entry(service).or_insert(time);
             *least = time.min(*least);
@@ -309,52 +311,59 @@ impl Carrier {
         services
     }
 
-    /// Gives the listed fronts of each port the turns that its balancer has now.
-    async fn renew(&self, fronts: &mut HashMap<Front, FrontState>, ports: &[(Arc<Shared>, Vec<Front>)]) {
+    /// Gives the listed frontends of each port the slots that its balancer has now.
+    async fn renew(
+        &self,
+        frontends: &mut HashMap<Frontend, FrontendState>,
+        ports: &[(Arc<Shared>, Vec<Frontend>)],
+    ) {
         let mut changes = Vec::new();
         for (port, wanted) in ports {
-            for front in wanted {
-                let carried = fronts.entry(*front).or_insert_with(|| FrontState::new(port));
+            for frontend in wanted {
+                let carried = frontends
+                    .entry(*frontend)
+                    .or_insert_with(|| FrontendState::new(port));
                 carried.port = Arc::clone(port);
-                let turns = self.plan(*front, carried);
+                let round_robin = self.plan(*frontend, carried);
                 carried.is_stale = false;
-                if turns != carried.turns {
-                    changes.push((*front, turns));
+                if round_robin != carried.round_robin {
+                    changes.push((*frontend, round_robin));
                 }
             }
         }
-        let accepted = self.set_turns(&changes).await;
-        for ((front, turns), is_accepted) in changes.into_iter().zip(accepted) {
-            if let Some(carried) = fronts.get_mut(&front) {
+        let accepted = self.set_round_robins(&changes).await;
+        for ((frontend, round_robin), is_accepted) in changes.into_iter().zip(accepted) {
+            if let Some(carried) = frontends.get_mut(&frontend) {
                 carried.is_stale = !is_accepted;
                 if is_accepted {
-                    carried.turns = turns;
+                    carried.round_robin = round_robin;
                 }
             }
         }
     }
 
-    /// Returns the turns that a front is to have, and starts the timer for their next change.
-    fn plan(&self, front: Front, carried: &mut FrontState) -> Turns {
+    /// Returns the slots that a frontend is to have, and starts the timer for their next change.
+    fn plan(&self, frontend: Frontend, carried: &mut FrontendState) -> RoundRobin {
         let port = Arc::clone(&carried.port);
         let now = Instant::now();
-        let reaches = |backend| self.translator.reaches(front.protocol, backend);
+        let reaches = |backend| self.translator.reaches(frontend.protocol, backend);
         let mut balancer = port.balancer.lock();
-        let (mut turns, mut ends) = balancer.turns(front.protocol, now, reaches, &carried.in_flight);
-        let mut has_room = carried.charge(&self.chains, &turns);
+        let (mut round_robin, mut ends) =
+            balancer.round_robin(frontend.protocol, now, reaches, &carried.in_flight);
+        let mut has_room = carried.charge(&self.chains, &round_robin);
         // The proxy cannot stand in for the kernel under another node's policy, so UDP keeps a few backends.
-        if !has_room && front.protocol == Protocol::Udp {
-            turns.backends.dedup();
-            turns.backends.truncate(FEWEST_UDP_BACKENDS);
-            turns.others = 0;
-            has_room = carried.charge(&self.chains, &turns);
+        if !has_room && frontend.protocol == Protocol::Udp {
+            round_robin.backends.dedup();
+            round_robin.backends.truncate(FEWEST_UDP_BACKENDS);
+            round_robin.others = 0;
+            has_room = carried.charge(&self.chains, &round_robin);
         }
         if !has_room {
-            (turns, ends) = balancer.turns(front.protocol, now, |_| false, &carried.in_flight);
+            (round_robin, ends) = balancer.round_robin(frontend.protocol, now, |_| false, &carried.in_flight);
         }
         drop(balancer);
         // A refused client is sent to the listener, to be held.
-        turns.is_alone &= !port.holds();
+        round_robin.is_alone &= !port.holds();
         // Assigning the new timer cancels the previous one.
         *port.pause.lock() = ends.map(|until| {
             let changed = self.changed.clone();
@@ -366,43 +375,43 @@ impl Carrier {
                 }
             }))
         });
-        turns
+        round_robin
     }
 
     /// Updates the kernel, and returns whether it has accepted each change.
-    async fn set_turns(&self, changes: &[(Front, Turns)]) -> Vec<bool> {
+    async fn set_round_robins(&self, changes: &[(Frontend, RoundRobin)]) -> Vec<bool> {
         if changes.is_empty() {
             return Vec::new();
         }
         let outcomes = self.translator.set(changes).await;
         let mut refused = changes.iter().zip(&outcomes);
-        if let Some(((front, _), Err(error))) = refused.find(|(_, outcome)| outcome.is_err()) {
-            warn!(front = %front.address, error = error as &dyn std::error::Error, "failed to update a Service's kernel forwarding rules");
+        if let Some(((frontend, _), Err(error))) = refused.find(|(_, outcome)| outcome.is_err()) {
+            warn!(frontend = %frontend.address, error = error as &dyn std::error::Error, "failed to update a Service's kernel forwarding rules");
         }
         outcomes.iter().map(Result::is_ok).collect()
     }
 
-    /// Rebalances the services that have several backends with turns. Returns whether there were new
+    /// Rebalances the services that have several backends with slots. Returns whether there were new
     /// connections.
     async fn rebalance(&self) -> bool {
-        let has_choice = |carried: &FrontState| carried.turns.backends.len() > 1;
-        if !self.fronts.lock().await.values().any(has_choice) {
+        let has_choice = |carried: &FrontendState| carried.round_robin.backends.len() > 1;
+        if !self.frontends.lock().await.values().any(has_choice) {
             return false;
         }
         let counts = self.counts().await;
-        let mut fronts = self.fronts.lock().await;
+        let mut frontends = self.frontends.lock().await;
         let mut changed = Vec::new();
-        for (front, counts) in counts {
-            let Some(carried) = fronts.get_mut(&front).filter(|carried| has_choice(carried)) else {
+        for (frontend, counts) in counts {
+            let Some(carried) = frontends.get_mut(&frontend).filter(|carried| has_choice(carried)) else {
                 continue;
             };
             if carried.connections != counts.connections || carried.in_flight != counts.in_flight {
                 carried.connections = counts.connections;
                 carried.in_flight = counts.in_flight;
-                changed.push((Arc::clone(&carried.port), vec![front]));
+                changed.push((Arc::clone(&carried.port), vec![frontend]));
             }
         }
-        self.renew(&mut fronts, &changed).await;
+        self.renew(&mut frontends, &changed).await;
         !changed.is_empty()
     }
 
@@ -445,22 +454,22 @@ impl Carrier {
     }
 
     async fn refresh(&self, port: &Arc<Shared>) {
-        let mut fronts = self.fronts.lock().await;
-        let wanted = port.fronts.lock().clone();
-        self.renew(&mut fronts, &[(Arc::clone(port), wanted)]).await;
+        let mut frontends = self.frontends.lock().await;
+        let wanted = port.frontends.lock().clone();
+        self.renew(&mut frontends, &[(Arc::clone(port), wanted)]).await;
     }
 
     async fn failed(&self, failure: Failure) {
         let port = self
-            .fronts
+            .frontends
             .lock()
             .await
-            .get(&failure.front)
+            .get(&failure.frontend)
             .map(|carried| Arc::clone(&carried.port));
         if let Some(port) = port {
             let backend = SocketAddr::V4(failure.backend);
-            debug!(service = %port.service, %backend, trouble = ?failure.trouble, "backend failed what the kernel gave it");
-            match failure.trouble {
+            debug!(service = %port.service, %backend, kind = ?failure.kind, "a backend failed a kernel-forwarded connection");
+            match failure.kind {
                 FailureKind::Reset => self.reset(&port, &failure).await,
                 FailureKind::Denied => {
                     let balancer = port.balancer.lock();
@@ -483,7 +492,7 @@ impl Carrier {
             self.refresh(&port).await;
         }
         if failure.waits {
-            self.translator.again(failure).await;
+            self.translator.retry(failure).await;
         }
     }
 
@@ -491,7 +500,7 @@ impl Carrier {
     async fn reset(&self, port: &Shared, failure: &Failure) {
         let counts = self.counts().await;
         let given = counts
-            .get(&failure.front)
+            .get(&failure.frontend)
             .and_then(|counts| counts.given.get(&failure.backend).copied());
         let backend = SocketAddr::V4(failure.backend);
         let mut balancer = port.balancer.lock();
@@ -503,24 +512,24 @@ impl Carrier {
 
     /// Adds the kernel's connect times to the ports' histograms.
     pub async fn observe(&self) {
-        if self.fronts.lock().await.is_empty() {
+        if self.frontends.lock().await.is_empty() {
             return;
         }
         match self.translator.connect_times().await {
             Ok(times) => {
-                let fronts = self.fronts.lock().await;
-                for (front, time) in times {
-                    if let Some(carried) = fronts.get(&front) {
+                let frontends = self.frontends.lock().await;
+                for (frontend, time) in times {
+                    if let Some(carried) = frontends.get(&frontend) {
                         carried.port.metrics.connect.observe(time);
                     }
                 }
             }
-            Err(error) => debug!(%error, "time what the kernel carries"),
+            Err(error) => debug!(%error, "failed to read the kernel's connect times"),
         }
     }
 
     /// Returns the kernel's counters.
-    pub async fn counts(&self) -> HashMap<Front, Counts> {
+    pub async fn counts(&self) -> HashMap<Frontend, Counts> {
         self.translator.counts().await.unwrap_or_else(|error| {
             warn!(
                 error = &error as &dyn std::error::Error,
@@ -546,23 +555,23 @@ mod tests {
         fn reaches(&self, _: Protocol, _: IpAddr) -> bool {
             true
         }
-        async fn set(&self, changes: &[(Front, Turns)]) -> Vec<io::Result<()>> {
+        async fn set(&self, changes: &[(Frontend, RoundRobin)]) -> Vec<io::Result<()>> {
             changes.iter().map(|_| Ok(())).collect()
         }
         async fn failure(&self) -> io::Result<Failure> {
             pending().await
         }
-        async fn again(&self, _: Failure) {}
-        async fn watch(&self, _: &[Front], _: Option<Vec<IpNet>>) -> io::Result<()> {
+        async fn retry(&self, _: Failure) {}
+        async fn watch(&self, _: &[Frontend], _: Option<Vec<IpNet>>) -> io::Result<()> {
             Ok(())
         }
-        async fn idle_times(&self) -> io::Result<HashMap<Front, Duration>> {
+        async fn idle_times(&self) -> io::Result<HashMap<Frontend, Duration>> {
             Ok(HashMap::new())
         }
-        async fn counts(&self) -> io::Result<HashMap<Front, Counts>> {
+        async fn counts(&self) -> io::Result<HashMap<Frontend, Counts>> {
             Ok(HashMap::new())
         }
-        async fn connect_times(&self) -> io::Result<Vec<(Front, Duration)>> {
+        async fn connect_times(&self) -> io::Result<Vec<(Frontend, Duration)>> {
             Ok(Vec::new())
         }
     }
@@ -577,7 +586,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_has_one_timer_however_often_its_backends_fail() {
-        let (carrier, _task) = Carrier::start(Arc::new(Quiet));
+        let (forwarder, _task) = KernelForwarder::start(Arc::new(Quiet));
         let port = Arc::new(Shared {
             service: "default/web".into(),
             port: 80,
@@ -585,8 +594,8 @@ mod tests {
             balancer: parking_lot::Mutex::default(),
             dialer: Arc::new(Nowhere),
             metrics: crate::metrics::PortMetrics::default(),
-            fronts: parking_lot::Mutex::default(),
-            changed: Some(carrier.changed()),
+            frontends: parking_lot::Mutex::default(),
+            changed: Some(forwarder.changed()),
             pause: parking_lot::Mutex::default(),
             listened: Arc::default(),
             withheld: Arc::default(),
@@ -599,22 +608,22 @@ mod tests {
             terminating: false,
         });
         port.balancer.lock().set(&backends, None);
-        let front = Front {
+        let frontend = Frontend {
             protocol: Protocol::Tcp,
             address: "10.43.0.10:80".parse().unwrap(),
         };
-        carrier.carry(&[(Arc::clone(&port), vec![front])]).await;
+        forwarder.carry(&[(Arc::clone(&port), vec![frontend])]).await;
         let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
         let before = tasks();
         for address in addresses.iter().cycle().take(100) {
             let failure = Failure {
-                front,
+                frontend,
                 backend: *address,
-                trouble: FailureKind::Refused,
+                kind: FailureKind::Refused,
                 waits: false,
                 packet: Box::default(),
             };
-            carrier.failed(failure).await;
+            forwarder.failed(failure).await;
         }
         // Aborted tasks are dropped when they are next scheduled.
         tokio::task::yield_now().await;

@@ -13,9 +13,7 @@
 //!
 //! The crate's own terms:
 //!
-//! - A *front* is a Service address that the kernel may translate, and a *turn* is a slot in the kernel's
-//!   round robin for it.
-//! - A *gate* counts and holds the clients of one Service, a *visit* is one such client, and a *demand* asks
+//! - A *gate* counts and holds the clients of one Service, and a *demand* asks
 //!   to wake the Service.
 //! - A *fetch* is a request for endpoints that this node does not have yet.
 //! - The *predecessor* and the *successor* are the processes before and after this one in a graceful restart.
@@ -63,11 +61,11 @@ use std::{
 pub use change::namespace_of;
 use exposition::Exposition;
 pub use fetch::Fetch;
-pub use guard::{ClosedListeners, PortGuard, Reserved, Ruling};
+pub use guard::{ClosedListeners, PortDecision, PortGuard, Reserved};
 pub use handover::Handover;
 use handover::Listeners;
-use kernel::Carrier;
-pub use kernel::{Counts, Failure, FailureKind, Front, Translator, Turns};
+use kernel::KernelForwarder;
+pub use kernel::{Counts, Failure, FailureKind, Frontend, RoundRobin, Translator};
 pub use lease::{Lease, SharedBalancer};
 pub use metrics::{BackendReport, PortReport};
 use parking_lot::RwLock;
@@ -207,7 +205,7 @@ pub struct Proxy {
     /// The ports to report on, by service.
     ports: RwLock<BTreeMap<String, Vec<Arc<Shared>>>>,
     /// Ends with the proxy.
-    _carrier: Option<AbortOnDropHandle<()>>,
+    _forwarder: Option<AbortOnDropHandle<()>>,
 }
 
 impl Proxy {
@@ -216,7 +214,7 @@ impl Proxy {
     /// # Errors
     /// When no thread can be started or descriptors have run out.
     pub fn start(config: Config) -> io::Result<Self> {
-        let (carrier, task) = config.translator.map(Carrier::start).unzip();
+        let (forwarder, task) = config.translator.map(KernelForwarder::start).unzip();
         let environment = Environment {
             workers: Workers::start(&config.node)?,
             listened: Arc::default(),
@@ -224,7 +222,7 @@ impl Proxy {
             node: config.node,
             host: config.host,
             dialer: config.dialer,
-            carrier,
+            forwarder,
             guard: OnceLock::new(),
             closed: Arc::default(),
             withheld: Arc::default(),
@@ -237,7 +235,7 @@ impl Proxy {
             slices: Limiter::new(Limits::new(1)),
             services: tokio::sync::Mutex::default(),
             ports: RwLock::default(),
-            _carrier: task,
+            _forwarder: task,
         };
         proxy.inherit_channel()?;
         Ok(proxy)
@@ -328,9 +326,9 @@ impl Proxy {
     ) -> io::Result<std::net::TcpListener> {
         let Environment { listeners, host, .. } = &*self.environment;
         match self.environment.rule(name, Protocol::Tcp, address) {
-            Ruling::Granted => {}
-            Ruling::Omitted => return Err(io::ErrorKind::AddrNotAvailable.into()),
-            Ruling::Refused(reserved) => return Err(reserved.into()),
+            PortDecision::Granted => {}
+            PortDecision::Omitted => return Err(io::ErrorKind::AddrNotAvailable.into()),
+            PortDecision::Refused(reserved) => return Err(reserved.into()),
         }
         // SO_REUSEPORT is set only while binding. Otherwise another process of this user could take a share
         // of the clients.
@@ -376,10 +374,10 @@ impl Proxy {
 
     /// Returns the counters of every port, ordered by service.
     pub async fn report(&self) -> Vec<PortReport> {
-        let carried = match &self.environment.carrier {
-            Some(carrier) => {
-                carrier.observe().await;
-                carrier.counts().await
+        let carried = match &self.environment.forwarder {
+            Some(forwarder) => {
+                forwarder.observe().await;
+                forwarder.counts().await
             }
             None => HashMap::new(),
         };

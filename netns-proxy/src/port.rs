@@ -14,11 +14,12 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    Backend, ClosedListeners, Dialer, Port, PortGuard, Protocol, Ruling, Service, WeightedGroup, Withheld,
+    Backend, ClosedListeners, Dialer, Port, PortDecision, PortGuard, Protocol, Service, WeightedGroup,
+    Withheld,
     balance::{Balancer, Load},
     handover::Listeners,
-    hold::{Gate, Gates, Via, Visit},
-    kernel::{Carrier, Counts, Front},
+    hold::{ActivityGuard, Gate, Gates, Via},
+    kernel::{Counts, Frontend, KernelForwarder},
     metrics::{BackendReport, PortMetrics, PortReport, add},
     netns::{Bind, Locality, Namespace},
     parking::Parking,
@@ -37,7 +38,7 @@ pub(crate) struct Shared {
     pub dialer: Arc<dyn Dialer>,
     pub metrics: PortMetrics,
     /// The addresses that the kernel translates for this port.
-    pub fronts: Mutex<Vec<Front>>,
+    pub frontends: Mutex<Vec<Frontend>>,
     /// Gets the port when the balancer's view of a backend changes; `None` if the kernel translates nothing.
     pub changed: Option<UnboundedSender<Arc<Self>>>,
     /// The timer that notifies `changed` when the next backend pause ends.
@@ -123,7 +124,7 @@ impl Shared {
     }
 
     /// Counts a client by the address that it is `known_as`, unless it is outside the allowed ranges.
-    pub fn visit(&self, client: IpAddr, known_as: IpAddr, via: Via) -> Option<Visit> {
+    pub fn enter(&self, client: IpAddr, known_as: IpAddr, via: Via) -> Option<ActivityGuard> {
         let is_admitted = self.balancer.lock().admits(client.to_canonical());
         if !is_admitted {
             return None;
@@ -132,21 +133,21 @@ impl Shared {
     }
 
     /// Returns the port's counters, including the kernel's.
-    pub fn report(&self, carried: &HashMap<Front, Counts>) -> PortReport {
+    pub fn report(&self, carried: &HashMap<Frontend, Counts>) -> PortReport {
         let carried: Vec<&Counts> = self
-            .fronts
+            .frontends
             .lock()
             .iter()
-            .filter_map(|front| carried.get(front))
+            .filter_map(|frontend| carried.get(frontend))
             .collect();
-        let all = |of: fn(&Counts) -> u64| carried.iter().map(|counts| of(counts)).sum::<u64>();
+        let all = |of: fn(&Counts) -> u64| carried.iter().map(|counts| new(counts)).sum::<u64>();
         let of_backend = |address: SocketAddr, of: fn(&Counts) -> &HashMap<SocketAddrV4, u64>| {
             let SocketAddr::V4(address) = address else {
                 return 0;
             };
             carried
                 .iter()
-                .filter_map(|counts| of(counts).get(&address))
+                .filter_map(|counts| new(counts).get(&address))
                 .sum::<u64>()
         };
         let balancer = self.balancer.lock();
@@ -222,7 +223,7 @@ pub(crate) struct ConnectionGuard {
     pub load: Arc<Load>,
     /// The descriptors for both sockets of a TCP connection, once the backend has accepted it.
     pub permit: Option<Permit>,
-    pub visit: Option<Visit>,
+    pub activity: Option<ActivityGuard>,
 }
 
 impl ConnectionGuard {
@@ -233,7 +234,7 @@ impl ConnectionGuard {
             port: Arc::clone(port),
             load,
             permit: None,
-            visit: None,
+            activity: None,
         }
     }
 }
@@ -265,7 +266,7 @@ pub(crate) struct Environment {
     pub gates: Arc<Gates>,
     pub listened: Arc<ListenerRegistry>,
     /// Programs the kernel's translation, if there is any.
-    pub carrier: Option<Arc<Carrier>>,
+    pub forwarder: Option<Arc<KernelForwarder>>,
     pub listeners: Listeners,
     pub guard: OnceLock<Arc<dyn PortGuard>>,
     pub closed: Arc<ClosedListeners>,
@@ -281,9 +282,9 @@ impl Environment {
     }
 
     /// Asks the guard, if there is one, about a listener in the host namespace.
-    pub fn rule(&self, name: &str, protocol: Protocol, address: SocketAddr) -> Ruling {
+    pub fn rule(&self, name: &str, protocol: Protocol, address: SocketAddr) -> PortDecision {
         let guard = self.guard.get();
-        guard.map_or(Ruling::Granted, |guard| guard.rule(name, protocol, address))
+        guard.map_or(PortDecision::Granted, |guard| guard.rule(name, protocol, address))
     }
 }
 
@@ -305,7 +306,7 @@ impl Listener {
     }
 }
 
-/// The external addresses of a service, sifted once for all its ports.
+/// The external addresses of a service, filtered once for all its ports.
 pub(crate) struct ExternalAddresses {
     all: HashSet<IpAddr>,
     /// Those at which the guard may grant or refuse a listener.
@@ -313,10 +314,10 @@ pub(crate) struct ExternalAddresses {
 }
 
 impl ExternalAddresses {
-    pub fn of(environment: &Environment, service: &Service) -> Self {
+    pub fn new(environment: &Environment, service: &Service) -> Self {
         let mut ruled = service.external.clone();
         if let Some(guard) = environment.guard.get() {
-            guard.sift(&service.name, &mut ruled);
+            guard.retain_claimed(&service.name, &mut ruled);
         }
         Self {
             all: service.external.iter().copied().collect(),
@@ -340,8 +341,11 @@ impl RunningPort {
             balancer: Mutex::default(),
             dialer: Arc::clone(&environment.dialer),
             metrics: PortMetrics::default(),
-            fronts: Mutex::default(),
-            changed: environment.carrier.as_ref().map(|carrier| carrier.changed()),
+            frontends: Mutex::default(),
+            changed: environment
+                .forwarder
+                .as_ref()
+                .map(|forwarder| forwarder.changed()),
             pause: Mutex::default(),
             listened: Arc::clone(&environment.listened),
             parked: Parking::default(),
@@ -394,15 +398,15 @@ impl RunningPort {
     /// Closes the listeners that the guard no longer grants.
     pub async fn close_revoked(&mut self, environment: &Environment) {
         let mut revoked: Vec<_> = self.listeners.keys().copied().collect();
-        revoked.retain(|(place, address)| self.rule(environment, *place, *address) != Ruling::Granted);
+        revoked.retain(|(place, address)| self.rule(environment, *place, *address) != PortDecision::Granted);
         for key in revoked {
             self.close_listener(environment, key).await;
         }
     }
 
-    fn rule(&self, environment: &Environment, place: ListenerScope, address: SocketAddr) -> Ruling {
+    fn rule(&self, environment: &Environment, place: ListenerScope, address: SocketAddr) -> PortDecision {
         match place {
-            ListenerScope::Node => Ruling::Granted,
+            ListenerScope::Node => PortDecision::Granted,
             ListenerScope::Host | ListenerScope::External => {
                 environment.rule(&self.shared.service, self.shared.protocol, address)
             }
@@ -418,12 +422,12 @@ impl RunningPort {
         address: SocketAddr,
     ) -> io::Result<Option<Permit>> {
         match self.rule(environment, place, address) {
-            Ruling::Granted => {
+            PortDecision::Granted => {
                 let holder = Holder::namespace_of(&self.shared.service);
                 Ok(Some(DESCRIPTORS.take(Pool::Listeners, holder, 1)?))
             }
-            Ruling::Omitted => Ok(None),
-            Ruling::Refused(reserved) => Err(reserved.into()),
+            PortDecision::Omitted => Ok(None),
+            PortDecision::Refused(reserved) => Err(reserved.into()),
         }
     }
 
@@ -563,16 +567,16 @@ fn no_ipv6(error: &io::Error, address: SocketAddr) -> bool {
 }
 
 /// The cluster addresses of a port that the kernel may translate.
-pub(crate) fn fronts(service: &Service, port: &Port) -> Vec<Front> {
+pub(crate) fn frontends(service: &Service, port: &Port) -> Vec<Frontend> {
     let addresses = service.addresses.iter().filter_map(|ip| match ip {
         IpAddr::V4(ip) => Some(SocketAddrV4::new(*ip, port.port)),
         IpAddr::V6(_) => None,
     });
-    let front = |address| Front {
+    let frontend = |address| Frontend {
         protocol: port.protocol,
         address,
     };
-    addresses.map(front).collect()
+    addresses.map(frontend).collect()
 }
 
 /// Returns a port's listeners. Without backends there are none, so a connection is refused at once, unless

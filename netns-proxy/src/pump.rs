@@ -40,7 +40,7 @@ const SPLICE_BYTES: usize = 1024 * 1024;
 /// Idle pipes kept, of both sizes: no memory while empty.
 const POOLED_PIPES: usize = 64;
 /// Rounds of work per direction before other connections of the thread get their turn.
-const TURNS: u32 = 16;
+const ROUNDS: u32 = 16;
 
 thread_local! {
     static SCRATCH: RefCell<Box<[u8]>> = RefCell::new(vec![0; SCRATCH_BYTES].into_boxed_slice());
@@ -199,7 +199,7 @@ impl Direction {
 
     /// Moves as many bytes as possible and adds their count to `moved`.
     pub fn pump(&mut self, from: &mut End<'_>, to: &mut End<'_>, moved: &mut u64) -> io::Result<Progress> {
-        for _ in 0..TURNS {
+        for _ in 0..ROUNDS {
             let waits = match &self.state {
                 State::Closed => return Ok(Progress::Closed),
                 State::Held { .. } => !to.ready.writable,

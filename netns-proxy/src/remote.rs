@@ -96,7 +96,7 @@ impl Direction {
 const HEADROOM_BYTES: usize = 2048;
 
 /// Steps of one direction before other tasks of the thread get their turn.
-const TURNS: u32 = 4;
+const ROUNDS: u32 = 4;
 
 /// Moves bytes both ways until both directions have ended. When either end fails, the stream is reset, and so
 /// is the socket when it is closed. An idle connection holds no buffer.
@@ -150,7 +150,7 @@ fn poll_forward(
     far: &mut Box<dyn RemoteStream>,
     moved: &AtomicU64,
 ) -> Poll<io::Result<()>> {
-    for _ in 0..TURNS {
+    for _ in 0..ROUNDS {
         match state {
             Direction::Closed => return Poll::Ready(Ok(())),
             Direction::Ending => {
@@ -243,7 +243,7 @@ fn poll_back(
     near: &TcpStream,
     moved: &AtomicU64,
 ) -> Poll<io::Result<()>> {
-    for _ in 0..TURNS {
+    for _ in 0..ROUNDS {
         match state {
             Direction::Closed => return Poll::Ready(Ok(())),
             Direction::Ending => {

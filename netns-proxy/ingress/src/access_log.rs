@@ -134,7 +134,7 @@ impl Entry {
         })
     }
 
-    pub fn of_request(log: &AccessLog, client: IpAddr, head: &Parts) -> Box<Self> {
+    pub fn from_request(log: &AccessLog, client: IpAddr, head: &Parts) -> Box<Self> {
         let text =
             |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_FIELD_BYTES)]).into_owned();
         let field = |name| head.headers.get(name).map(|value| text(value.as_bytes()));

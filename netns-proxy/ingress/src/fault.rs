@@ -82,7 +82,7 @@ pub trait FaultSink: Send + Sync + 'static {
 
 impl Fault {
     /// Classifies the error of a [`Connector`](crate::Connector).
-    pub(crate) fn of_connect(error: &io::Error) -> Self {
+    pub(crate) fn from_connect(error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::ConnectionRefused => Self::Refused,
             io::ErrorKind::PermissionDenied => Self::Denied,
@@ -91,13 +91,13 @@ impl Fault {
     }
 
     /// Classifies the error of a TLS handshake.
-    pub(crate) fn of_handshake(error: &io::Error) -> Self {
-        tls_error(error).map_or(Self::HandshakeFailed, Self::of_tls)
+    pub(crate) fn from_handshake(error: &io::Error) -> Self {
+        tls_error(error).map_or(Self::HandshakeFailed, Self::from_tls)
     }
 
     /// Classifies the error of a request. `lost` is the fault for a connection that ended for no known
     /// reason.
-    pub(crate) fn of_request(error: &hyper::Error, lost: Self) -> Self {
+    pub(crate) fn from_request(error: &hyper::Error, lost: Self) -> Self {
         if error.is_parse_too_large() {
             return Self::HeadersTooLarge;
         }
@@ -107,12 +107,12 @@ impl Fault {
         // In TLS 1.3 a server judges the client's certificate after the client has finished its handshake.
         let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
         match causes.find_map(|cause| tls_error(cause.downcast_ref()?)) {
-            Some(error) if Self::of_tls(error) == Self::RejectedClient => Self::RejectedClient,
+            Some(error) if Self::from_tls(error) == Self::RejectedClient => Self::RejectedClient,
             _ => lost,
         }
     }
 
-    fn of_tls(error: &rustls::Error) -> Self {
+    fn from_tls(error: &rustls::Error) -> Self {
         use CertificateError::{
             Expired, ExpiredContext, NotValidForName, NotValidForNameContext, NotValidYet,
             NotValidYetContext, UnknownIssuer,

@@ -5,7 +5,7 @@
 //! request is in `request/mod.rs`:
 //!
 //! ```text
-//! front ───────► routing ────► request ─────────► backend ─────────► Connector
+//! downstream ──► routing ────► request ─────────► backend ─────────► Connector
 //! accept, TLS    host, path    guards, filters    balance, pool
 //! ```
 //!
@@ -22,8 +22,8 @@ mod access_log;
 mod backend;
 mod buffer;
 mod config;
+mod downstream;
 mod fault;
-mod front;
 mod headers;
 mod htpasswd;
 mod keepalive;
@@ -55,15 +55,15 @@ use tracing::warn;
 use self::{
     access_log::AccessLog,
     buffer::Disk,
-    front::{Admission, Memory, Servers},
+    downstream::{Admission, Memory, Servers},
     report::RouteLabels,
     request::RateLimiter,
     routing::{HostMatching, Ports, Registry},
 };
 pub use self::{
     config::{Challenges, Config, Connector, DiskFloor, DiskSpace, Reach, Timeouts},
+    downstream::Server,
     fault::{Fault, FaultSink},
-    front::Server,
     htpasswd::Passwords,
     model::*,
     report::RouteReport,
@@ -231,7 +231,7 @@ impl Proxy {
         let mut seen = HashSet::new();
         let series = targets
             .iter()
-            .flat_map(|target| RouteLabels::of(&target.route).zip(&target.stats));
+            .flat_map(|target| RouteLabels::for_route(&target.route).zip(&target.stats));
         series
             .filter(|(_, stats)| seen.insert(Arc::as_ptr(stats)))
             .map(|(labels, stats)| convert(labels, stats.snapshot(now)))

@@ -87,7 +87,7 @@ pub(crate) struct RouteLabels {
 
 impl RouteLabels {
     /// Returns the labels for each backend of a route, or once if it has none.
-    pub fn of(route: &Route) -> impl Iterator<Item = Self> {
+    pub fn for_route(route: &Route) -> impl Iterator<Item = Self> {
         let (path, path_type) = match (&route.path, &route.conditions.pattern) {
             (PathMatch::Pattern(pattern), _) | (_, Some(pattern)) => (pattern.as_str(), "RegularExpression"),
             (PathMatch::Exact(path), _) => (path.as_str(), "Exact"),

@@ -2,9 +2,9 @@
 //! backends that just failed. No I/O: time and randomness are arguments.
 
 mod load;
+mod round_robin;
 #[cfg(test)]
 mod tests;
-mod turns;
 
 use std::{
     collections::{HashMap, HashSet},
@@ -38,7 +38,7 @@ struct Candidate {
     paused_until: Option<Instant>,
     /// Whether the backend gets its share of the connections to cluster addresses from the kernel's round
     /// robin.
-    has_turns: bool,
+    has_slots: bool,
 }
 
 impl Candidate {
@@ -67,7 +67,7 @@ struct Preference {
 pub(crate) struct Requester {
     /// Address of the client.
     pub client: IpAddr,
-    /// Whether the client connects to a cluster address, where backends with turns get connections without
+    /// Whether the client connects to a cluster address, where backends with slots get connections without
     /// being picked.
     pub inside: bool,
 }
@@ -79,16 +79,16 @@ pub(crate) struct Balancer {
     pub clients: Option<Arc<[RangeInclusive<IpAddr>]>>,
     /// The groups among which UDP flows are split; empty if all backends are alike.
     pub groups: Vec<crate::WeightedGroup>,
-    /// Whether new backends get turns only after they have accepted a connection: they may not listen yet.
+    /// Whether new backends get slots only after they have accepted a connection: they may not listen yet.
     pub is_waking: bool,
     candidates: Vec<Candidate>,
     affinity: Option<Duration>,
     preferences: HashMap<IpAddr, Preference>,
     sweep_at: usize,
-    /// The backends in the kernel's round robin by their IP address, each with its number of turns.
-    turns_by_ip: HashMap<IpAddr, (SocketAddr, u32)>,
-    /// The turns that the kernel leaves to the proxy.
-    proxy_turns: u32,
+    /// The backends in the kernel's round robin by their IP address, each with its number of slots.
+    slots_by_ip: HashMap<IpAddr, (SocketAddr, u32)>,
+    /// The slots that the kernel leaves to the proxy.
+    proxy_slots: u32,
 }
 
 impl Balancer {
@@ -110,7 +110,7 @@ impl Balancer {
                 load: Arc::new(Load::new(backend.address, start, self.is_waking)),
                 terminating: false,
                 paused_until: None,
-                has_turns: false,
+                has_slots: false,
             });
             candidate.terminating = backend.terminating;
             self.candidates.push(candidate);
@@ -158,7 +158,7 @@ impl Balancer {
             return None;
         }
         let preferred = self.preferred(client, tried, now);
-        let chosen = match preferred.or_else(|| self.own_turn(asking, tried, now, random)) {
+        let chosen = match preferred.or_else(|| self.own_slot(asking, tried, now, random)) {
             Some(index) => index,
             None => self.choose(asking.inside, tried, now, random)?,
         };
@@ -193,9 +193,9 @@ impl Balancer {
             .position(|known| known.load.address == preference.backend)
     }
 
-    /// Returns the client itself, with the probability that the connection came on its own turn. The kernel
-    /// cannot translate a backend to itself, and leaves those turns to the proxy too.
-    fn own_turn(
+    /// Returns the client itself, with the probability that the connection came on its own slot. The kernel
+    /// cannot translate a backend to itself, and leaves those slots to the proxy too.
+    fn own_slot(
         &self,
         asking: Requester,
         tried: &[SocketAddr],
@@ -205,8 +205,8 @@ impl Balancer {
         if !asking.inside || !tried.is_empty() {
             return None;
         }
-        let &(address, turns) = self.turns_by_ip.get(&asking.client)?;
-        if !random.random_ratio(turns, turns + self.proxy_turns) {
+        let &(address, slots) = self.slots_by_ip.get(&asking.client)?;
+        if !random.random_ratio(slots, slots + self.proxy_slots) {
             return None;
         }
         self.candidates
@@ -214,8 +214,8 @@ impl Balancer {
             .position(|known| known.load.address == address && !known.terminating && !known.pauses(now))
     }
 
-    /// Takes the best non-empty class of backends (ready, then those with turns, paused, terminating), and
-    /// returns the less busy of two random members. Turns only matter for clients of a cluster address
+    /// Takes the best non-empty class of backends (ready, then those with slots, paused, terminating), and
+    /// returns the less busy of two random members. Slots only matter for clients of a cluster address
     /// (`inside`).
     fn choose(
         &self,
@@ -226,7 +226,7 @@ impl Balancer {
     ) -> Option<usize> {
         let class = |candidate: &Candidate| -> u8 {
             match (candidate.terminating, candidate.pauses(now)) {
-                (false, false) => u8::from(inside && candidate.has_turns),
+                (false, false) => u8::from(inside && candidate.has_slots),
                 (false, true) => 2,
                 (true, _) => 3,
             }

@@ -1,7 +1,7 @@
 use rand::{SeedableRng, rngs::StdRng};
 
 use super::*;
-use crate::{Protocol, kernel::Turns};
+use crate::{Protocol, kernel::RoundRobin};
 
 fn backend(last: u8) -> Backend {
     Backend {
@@ -163,25 +163,25 @@ fn a_client_stays_with_its_backend_until_the_timeout_or_until_the_backend_leaves
 }
 
 #[test]
-fn turns_are_for_ready_backends_within_reach_that_have_not_failed() {
+fn slots_are_for_ready_backends_within_reach_that_have_not_failed() {
     let mut random = StdRng::seed_from_u64(8);
     let mut balancer = balancer(4, None);
     let now = Instant::now();
     let address = |last: u8| SocketAddr::from(([10, 42, 0, last], 80));
-    let in_turns = |balancer: &mut Balancer, now| {
+    let in_round_robin = |balancer: &mut Balancer, now| {
         // The fourth is on another node.
-        let (turns, until) = balancer.turns(
+        let (round_robin, until) = balancer.round_robin(
             Protocol::Tcp,
             now,
             |ip| ip != IpAddr::from([10, 42, 0, 4]),
             &HashMap::new(),
         );
-        let backends = turns.backends.into_iter().map(SocketAddr::V4);
-        (backends.collect::<Vec<_>>(), turns.others, until)
+        let backends = round_robin.backends.into_iter().map(SocketAddr::V4);
+        (backends.collect::<Vec<_>>(), round_robin.others, until)
     };
     let all = [1, 2, 3].map(address).to_vec();
-    assert_eq!(in_turns(&mut balancer, now), (all.clone(), 1, None));
-    // A client that reaches the proxy at a cluster address gets the remaining backend's turn.
+    assert_eq!(in_round_robin(&mut balancer, now), (all.clone(), 1, None));
+    // A client that reaches the proxy at a cluster address gets the remaining backend's slot.
     for _ in 0..20 {
         assert_eq!(picked(&mut balancer, now, &mut random), Some(address(4)));
     }
@@ -195,49 +195,56 @@ fn turns_are_for_ready_backends_within_reach_that_have_not_failed() {
     balancer.failed(address(2), now);
     let pause_ends = Some(now + FIRST_PAUSE);
     assert_eq!(
-        in_turns(&mut balancer, now),
+        in_round_robin(&mut balancer, now),
         ([1, 3].map(address).to_vec(), 1, pause_ends)
     );
     // Then the proxy tries it first.
     let later = now + FIRST_PAUSE;
     assert_eq!(
-        in_turns(&mut balancer, later),
+        in_round_robin(&mut balancer, later),
         ([1, 3].map(address).to_vec(), 2, None)
     );
     let load = Arc::clone(balancer.loads().find(|load| load.address == address(2)).unwrap());
     balancer.succeeded(&load);
-    assert_eq!(in_turns(&mut balancer, later), (all, 1, None));
+    assert_eq!(in_round_robin(&mut balancer, later), (all, 1, None));
 }
 
 #[test]
-fn of_datagrams_a_backend_that_has_failed_gets_its_turns_back_by_itself() {
+fn a_failed_udp_backend_gets_its_slots_back_by_itself() {
     let mut balancer = balancer(2, None);
     let now = Instant::now();
-    let in_turns = |balancer: &mut Balancer, now| {
-        let (turns, until) = balancer.turns(Protocol::Udp, now, |_| true, &HashMap::new());
-        let last = turns.backends.iter().map(|backend| backend.ip().octets()[3]);
-        (last.collect::<Vec<_>>(), turns.others, until)
+    let in_round_robin = |balancer: &mut Balancer, now| {
+        let (round_robin, until) = balancer.round_robin(Protocol::Udp, now, |_| true, &HashMap::new());
+        let last = round_robin
+            .backends
+            .iter()
+            .map(|backend| backend.ip().octets()[3]);
+        (last.collect::<Vec<_>>(), round_robin.others, until)
     };
     let load = Arc::clone(balancer.loads().next().unwrap());
     let pause_ends = now + FIRST_PAUSE;
     let trial_ends = now + FIRST_PAUSE + MAX_PAUSE;
     balancer.failed(backend(1).address, now);
-    assert_eq!(in_turns(&mut balancer, now), (vec![2], 0, Some(pause_ends)));
+    assert_eq!(in_round_robin(&mut balancer, now), (vec![2], 0, Some(pause_ends)));
     balancer.failed(backend(2).address, now);
     let all_pause = (vec![1, 2], 0, Some(pause_ends));
-    assert_eq!(in_turns(&mut balancer, now), all_pause, "there is no better one");
+    assert_eq!(
+        in_round_robin(&mut balancer, now),
+        all_pause,
+        "there is no better one"
+    );
     let again = (vec![1, 2], 0, Some(trial_ends));
-    assert_eq!(in_turns(&mut balancer, pause_ends), again);
+    assert_eq!(in_round_robin(&mut balancer, pause_ends), again);
     assert!(load.has_failed());
-    assert_eq!(in_turns(&mut balancer, trial_ends), (vec![1, 2], 0, None));
+    assert_eq!(in_round_robin(&mut balancer, trial_ends), (vec![1, 2], 0, None));
     assert!(!load.has_failed());
 }
 
 #[test]
-fn who_has_fewer_connections_gets_more_turns() {
+fn a_backend_with_fewer_connections_gets_more_slots() {
     let shares = |in_flight: &[u64]| {
         let mut others = 1;
-        (turns::shares(in_flight, &mut others), others)
+        (round_robin::shares(in_flight, &mut others), others)
     };
     assert_eq!(shares(&[]), (vec![], 1));
     assert_eq!(shares(&[0, 7, 3]), (vec![1, 1, 1], 1), "too few to tell");
@@ -252,22 +259,22 @@ fn who_has_fewer_connections_gets_more_turns() {
 }
 
 #[test]
-fn what_takes_a_choice_of_its_own_has_no_turns() {
+fn a_port_that_decides_per_connection_has_no_slots() {
     let now = Instant::now();
     let mut affine = balancer(2, Some(Duration::from_secs(1)));
     assert_eq!(
-        affine.turns(Protocol::Tcp, now, |_| true, &HashMap::new()),
-        (Turns::default(), None)
+        affine.round_robin(Protocol::Tcp, now, |_| true, &HashMap::new()),
+        (RoundRobin::default(), None)
     );
     let mut far = balancer(2, None);
     assert_eq!(
-        far.turns(Protocol::Tcp, now, |_| false, &HashMap::new()),
-        (Turns::default(), None)
+        far.round_robin(Protocol::Tcp, now, |_| false, &HashMap::new()),
+        (RoundRobin::default(), None)
     );
     let mut alone = balancer(1, None);
     assert!(
         alone
-            .turns(Protocol::Tcp, now, |_| true, &HashMap::new())
+            .round_robin(Protocol::Tcp, now, |_| true, &HashMap::new())
             .0
             .is_alone
     );
@@ -279,8 +286,8 @@ fn what_takes_a_choice_of_its_own_has_no_turns() {
         None,
     );
     assert_eq!(
-        alone.turns(Protocol::Tcp, now, |_| true, &HashMap::new()),
-        (Turns::default(), None)
+        alone.round_robin(Protocol::Tcp, now, |_| true, &HashMap::new()),
+        (RoundRobin::default(), None)
     );
 }
 
@@ -368,13 +375,18 @@ fn both_paths_together_are_even_for_every_kind_of_client() {
         // The first backends are on this node. The last client is no backend.
         for client in (1..=local).chain([99]).map(ip) {
             let mut balancer = balancer(count, None);
-            let (turns, _) = balancer.turns(Protocol::Tcp, now, |at| at <= ip(local), &HashMap::new());
-            let translated = turns
+            let (round_robin, _) =
+                balancer.round_robin(Protocol::Tcp, now, |at| at <= ip(local), &HashMap::new());
+            let translated = round_robin
                 .backends
                 .iter()
                 .map(|backend| Some(IpAddr::V4(*backend.ip())));
-            let proxy_turns = if local == 0 { count.into() } else { turns.others };
-            let slots = Vec::from_iter(translated.chain((0..proxy_turns).map(|_| None)));
+            let proxy_slots = if local == 0 {
+                count.into()
+            } else {
+                round_robin.others
+            };
+            let slots = Vec::from_iter(translated.chain((0..proxy_slots).map(|_| None)));
             let mut given: HashMap<IpAddr, u32> = HashMap::new();
             for slot in (0..ROUNDS).flat_map(|_| &slots) {
                 let chosen = slot.filter(|backend| *backend != client).unwrap_or_else(|| {

@@ -412,7 +412,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_an_answer_that_is_too_long_the_answers_are_left_out_last() {
+    fn a_long_response_loses_its_answer_records_last() {
         let name = Name::from_ascii("db.default.svc.cluster.local.").unwrap();
         let records = |count: u8| {
             let address = |last| RData::from(IpAddr::from([10, 42, 0, last]));

@@ -28,12 +28,12 @@ pub struct Demand {
     /// The client that a [`Dialer`](crate::Dialer) would see, or `None` if NetworkPolicies do not apply. The
     /// port of a real client is left out.
     pub client: Option<SocketAddr>,
-    pub(super) reply: oneshot::Sender<Verdict>,
+    pub(super) reply: oneshot::Sender<WakeReply>,
 }
 
 /// The answer to a [`Demand`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum WakeReply {
     /// A backend may come.
     Hold,
     /// The client may not wake the Service.
@@ -43,16 +43,16 @@ pub enum Verdict {
 }
 
 impl Demand {
-    /// Applies the verdict to the clients that still wait.
-    pub fn answer(self, verdict: Verdict) {
-        let _ = self.reply.send(verdict);
+    /// Applies the reply to the clients that still wait.
+    pub fn answer(self, decision: WakeReply) {
+        let _ = self.reply.send(decision);
     }
 }
 
 /// The port and the client of a demand.
 pub(super) type Key = (u16, Option<SocketAddr>);
 
-/// The receiver of the error with which a verdict ends a hold.
+/// The receiver of the error with which a reply ends a hold.
 pub(super) type Refusal = watch::Receiver<Option<HoldError>>;
 
 struct DemandTask {
@@ -98,7 +98,7 @@ impl DemandTasks {
 async fn ask(demands: mpsc::Sender<Demand>, service: String, (port, client): Key) -> HoldError {
     let mut backoff = Backoff::new(FIRST_REPEAT, REPEAT_INTERVAL);
     loop {
-        let (reply, verdict) = oneshot::channel();
+        let (reply, decision) = oneshot::channel();
         let service = service.clone();
         let _ = demands
             .send(Demand {
@@ -108,11 +108,11 @@ async fn ask(demands: mpsc::Sender<Demand>, service: String, (port, client): Key
                 reply,
             })
             .await;
-        match verdict.await {
-            Ok(Verdict::Denied) => return HoldError::Denied,
-            Ok(Verdict::Unavailable) => return HoldError::Unavailable,
+        match decision.await {
+            Ok(WakeReply::Denied) => return HoldError::Denied,
+            Ok(WakeReply::Unavailable) => return HoldError::Unavailable,
             // A server that does not know a new client pod yet answers `Hold` without waking.
-            Ok(Verdict::Hold) | Err(_) => sleep(backoff.next_delay()).await,
+            Ok(WakeReply::Hold) | Err(_) => sleep(backoff.next_delay()).await,
         }
     }
 }

@@ -43,9 +43,9 @@ pub struct Gate {
 pub(super) struct State {
     pub settings: Option<Settings>,
     fetch: Option<Arc<Fetch>>,
-    /// The number of counted visits.
+    /// The number of counted clients.
     pub open: usize,
-    /// The number of held visits that have not half-closed.
+    /// The number of held clients that have not half-closed.
     pub held: usize,
     pub last_used: Instant,
     pub backends_changed: Instant,

@@ -1,19 +1,19 @@
 //! The data plane of scale to zero: counts the clients of each Service, and holds those that find no backend.
 //!
 //! ```text
-//! Gate::enter ─► Visit ─► pick and dial ─┬─ accepted ─► Visit::connected
-//!                             ▲          └─ no backend, or all refused ─► Visit::wait ─► Demand
-//!                             └─ the backends changed, or a short backoff ◄─┘
+//! Gate::enter ─► ActivityGuard ─► pick and dial ─┬─ accepted ─► connected
+//!                                     ▲          └─ no backend, or all refused ─► wait ─► Demand
+//!                                     └─ the backends changed, or a short backoff ◄─┘
 //! ```
 //! A client is counted before it picks a backend. So once the backends are withdrawn and
 //! [`Proxy::idle_times`] has found no client, none can reach an old backend.
 
+mod activity_guard;
 mod demand;
 mod gate;
 mod locks;
 mod pace;
 mod succession;
-mod visit;
 
 use std::{
     collections::BTreeMap,
@@ -26,9 +26,9 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 pub use self::{
-    demand::{Demand, Verdict},
+    activity_guard::{AUTH_CLIENT, ActivityGuard, FOREIGN_CLIENT, HoldError, INGRESS_CLIENT, Next, Via},
+    demand::{Demand, WakeReply},
     gate::{Gate, Settings},
-    visit::{AUTH_CLIENT, FOREIGN_CLIENT, HoldError, INGRESS_CLIENT, Next, Via, Visit},
 };
 use crate::{Proxy, exposition::Exposition, netns::Namespace, share::SlotLimiter, succession::Phase};
 
@@ -151,8 +151,8 @@ impl Proxy {
             .iter()
             .map(|gate| may_be_idle(gate).then_some(gate))
             .collect();
-        let kernel = match &self.environment.carrier {
-            Some(carrier) if candidates.iter().any(Option::is_some) => carrier.idle_times().await,
+        let kernel = match &self.environment.forwarder {
+            Some(forwarder) if candidates.iter().any(Option::is_some) => forwarder.idle_times().await,
             _ => BTreeMap::new(),
         };
         let idle = |gate: &Arc<Gate>| {

@@ -27,7 +27,7 @@ use tokio::{
 };
 use tracing::warn;
 
-use super::{Gates, Via, Visit, locks::Locks};
+use super::{ActivityGuard, Gates, Via, locks::Locks};
 use crate::{
     Proxy,
     port::Environment,
@@ -105,7 +105,7 @@ impl Proxy {
     }
 }
 
-impl Visit {
+impl ActivityGuard {
     /// Passes the socket of a client of the proxy service `service` to the successor.
     pub(crate) async fn hand_over(
         &mut self,
@@ -190,7 +190,7 @@ fn adopt(environment: &Environment, text: &str, socket: OwnedFd) {
 }
 
 /// Keeps the locks equal to the Services that have clients, from the start of the drain, when new clients are
-/// [superseded](Visit::is_superseded).
+/// [superseded](ActivityGuard::is_superseded).
 async fn report_use(gates: Arc<Gates>, mut locks: Locks) {
     succession::reached(Phase::Draining).await;
     loop {

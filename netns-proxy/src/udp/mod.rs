@@ -63,7 +63,7 @@ const MIN_IDLE: Duration = Duration::from_secs(1);
 const EVICTION_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Datagrams taken in one go before other tasks of the thread get their turn.
-const TURNS: usize = 64;
+const ROUNDS: usize = 64;
 
 /// A listening UDP socket that replies from the address that the client sent to.
 pub(crate) struct ServiceSocket {
@@ -341,7 +341,7 @@ pub(crate) async fn serve(port: Arc<Shared>, socket: ServiceSocket, flows: Arc<F
             debug!(service = %port.service, %error, "UDP listener broke");
             return;
         }
-        for _ in 0..TURNS {
+        for _ in 0..ROUNDS {
             match receive(&port, &socket, &flows) {
                 ReceiveOutcome::Done => {}
                 ReceiveOutcome::Nothing => break,

@@ -9,7 +9,7 @@ use tracing::debug;
 use crate::{
     accept::is_local_failure,
     balance::Requester,
-    hold::{Via, Visit},
+    hold::{ActivityGuard, Via},
     metrics::add,
     port::{ConnectionGuard, Shared},
     predial::ClientKey,
@@ -63,8 +63,8 @@ pub(super) struct Attempt {
     tried: Vec<SocketAddr>,
     /// The number of tried backends that policies denied.
     denials: usize,
-    /// The client's visit; `None` for a client outside the allowed ranges, or with a forged address.
-    pub visit: Option<Visit>,
+    /// The client's activity guard; `None` for a client outside the allowed ranges, or with a forged address.
+    pub activity: Option<ActivityGuard>,
     /// The backend being tried.
     pub held: Option<ConnectionGuard>,
     permit: Option<Permit>,
@@ -82,7 +82,7 @@ impl Attempt {
 
     pub fn via(port: Arc<Shared>, client: Client, from: SocketAddr, via: Via) -> Self {
         let known_as = port.identify(from, via);
-        let visit = known_as.and_then(|known_as| port.visit(from.ip(), known_as.ip(), via));
+        let activity = known_as.and_then(|known_as| port.enter(from.ip(), known_as.ip(), via));
         let (from, known_as) = match via.route_client() {
             Some(route) => (route, route),
             None => (from, known_as.unwrap_or(from)),
@@ -92,10 +92,10 @@ impl Attempt {
             client,
             from,
             known_as,
-            inside: visit
+            inside: activity
                 .as_ref()
-                .is_some_and(|visit| visit.via == Via::ClusterAddress),
-            visit,
+                .is_some_and(|activity| activity.via == Via::ClusterAddress),
+            activity,
             denials: 0,
             begun: Instant::now(),
             tried: Vec::new(),
@@ -125,9 +125,9 @@ impl Attempt {
     pub fn taken(&mut self, transport: Transport) -> Option<BackendConnection> {
         let mut held = self.held.take()?;
         held.permit = self.permit.take();
-        held.visit = self.visit.take();
-        if let Some(visit) = &mut held.visit {
-            visit.connected();
+        held.activity = self.activity.take();
+        if let Some(activity) = &mut held.activity {
+            activity.connected();
         }
         self.port.metrics.connect.observe(self.begun.elapsed());
         if !held.load.is_proven() {
@@ -146,7 +146,7 @@ impl Attempt {
         if error.kind() == io::ErrorKind::PermissionDenied {
             self.denials += 1;
             add(&held.load.denials, 1);
-        } else if !is_local_failure(error) && !self.visit.as_ref().is_some_and(Visit::is_held) {
+        } else if !is_local_failure(error) && !self.activity.as_ref().is_some_and(ActivityGuard::is_held) {
             self.port.failed(backend);
         }
         self.tried.push(backend);
@@ -175,13 +175,13 @@ impl Attempt {
         let balancer = self.port.balancer.lock();
         let is_left = |other| Some(other) != backend && !self.tried.contains(&other);
         self.begun.elapsed() >= MAX_CONNECT_TIME
-            || self.visit.as_ref().is_some_and(Visit::is_overdue)
+            || self.activity.as_ref().is_some_and(ActivityGuard::is_overdue)
             || (self.tried.len() + 1 < MAX_ATTEMPTS && balancer.loads().any(|load| is_left(load.address)))
     }
 
     /// Picks and counts the next backend that policies allow; none when all have been tried.
     pub fn next_backend(&mut self) -> Option<SocketAddr> {
-        if self.visit.as_ref()?.must_wait() {
+        if self.activity.as_ref()?.must_wait() {
             return None;
         }
         let port = &self.port;

@@ -16,7 +16,7 @@ use super::{
     attempt::{Attempt, Client},
 };
 use crate::{
-    hold::{Via, Visit},
+    hold::{ActivityGuard, Via},
     port::Shared,
 };
 
@@ -32,8 +32,12 @@ impl Worker {
     /// Holds or refuses a client that no backend has accepted.
     pub(super) fn hold(&self, mut attempt: Box<Attempt>) {
         let is_denied = attempt.is_denied();
-        let waits = match attempt.visit.as_mut().filter(|visit| visit.may_be_held()) {
-            Some(visit) if is_denied => visit.outlasts_denial(),
+        let waits = match attempt
+            .activity
+            .as_mut()
+            .filter(|activity| activity.may_be_held())
+        {
+            Some(activity) if is_denied => activity.outlasts_denial(),
             Some(_) => true,
             None => false,
         };
@@ -48,7 +52,7 @@ impl Worker {
 async fn wait(mut attempt: Box<Attempt>, worker: Arc<Mailbox>) {
     let has_backends = attempt.has_tried();
     let Attempt {
-        visit: Some(visit),
+        activity: Some(activity),
         client,
         port,
         from,
@@ -58,20 +62,20 @@ async fn wait(mut attempt: Box<Attempt>, worker: Arc<Mailbox>) {
         return;
     };
     let outcome = match client {
-        Client::Accepted(socket) => pause_while_connected(visit, socket.as_fd(), has_backends).await,
+        Client::Accepted(socket) => pause_while_connected(activity, socket.as_fd(), has_backends).await,
         Client::Pending(sender) => tokio::select! {
-            outcome = visit.pause(has_backends) => outcome.map_err(io::Error::other),
+            outcome = activity.pause(has_backends) => outcome.map_err(io::Error::other),
             () = sender.closed() => return,
         },
     };
     let outcome = match (outcome, client) {
         (Err(error), _) => Err(error),
-        (Ok(()), _) if !visit.is_superseded() => {
+        (Ok(()), _) if !activity.is_superseded() => {
             attempt.start_over();
             worker.post(Command::Serve(attempt, None));
             return;
         }
-        (Ok(()), Client::Accepted(socket)) => visit.hand_over(&port.service, *from, &*socket).await,
+        (Ok(()), Client::Accepted(socket)) => activity.hand_over(&port.service, *from, &*socket).await,
         // The client's SYN is released to the successor's listener.
         (Ok(()), Client::Pending(_)) => Ok(()),
     };
@@ -81,10 +85,10 @@ async fn wait(mut attempt: Box<Attempt>, worker: Arc<Mailbox>) {
     }
 }
 
-/// Waits like [`Visit::pause`], but fails when the client resets the connection. The client's data stays in
-/// the socket.
+/// Waits like [`ActivityGuard::pause`], but fails when the client resets the connection. The client's data
+/// stays in the socket.
 async fn pause_while_connected(
-    visit: &mut Visit,
+    activity: &mut ActivityGuard,
     socket: BorrowedFd<'_>,
     has_backends: bool,
 ) -> io::Result<()> {
@@ -102,11 +106,11 @@ async fn pause_while_connected(
     };
     tokio::select! {
         biased;
-        outcome = visit.pause(has_backends) => return outcome.map_err(io::Error::other),
-        () = end_of_file => visit.half_closed().map_err(io::Error::other)?,
+        outcome = activity.pause(has_backends) => return outcome.map_err(io::Error::other),
+        () = end_of_file => activity.half_closed().map_err(io::Error::other)?,
     }
     tokio::select! {
-        outcome = visit.pause(has_backends) => outcome.map_err(io::Error::other),
+        outcome = activity.pause(has_backends) => outcome.map_err(io::Error::other),
         _ = socket.ready(Interest::ERROR) => Err(io::ErrorKind::ConnectionReset.into()),
     }
 }

@@ -279,7 +279,7 @@ impl Token {
         epoll::EventData::new_u64(number)
     }
 
-    fn of(data: epoll::EventData) -> Self {
+    fn from_event(data: epoll::EventData) -> Self {
         let number = data.u64();
         match (number == u64::MAX, number >> 63) {
             (true, _) => Self::Mailbox,
@@ -388,7 +388,7 @@ impl Worker {
                 }
             }
             for event in &events {
-                match Token::of(event.data) {
+                match Token::from_event(event.data) {
                     Token::Mailbox => {
                         if !self.run_commands() {
                             return;
@@ -630,7 +630,7 @@ mod tests {
                 generation: GENERATIONS - 1,
             },
         ] {
-            assert_eq!(Token::of(token.data()), token);
+            assert_eq!(Token::from_event(token.data()), token);
         }
     }
 }

@@ -6,7 +6,7 @@ use rustix::{
     event::{PollFd, PollFlags},
     net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags},
 };
-use skiff_netns_proxy::{PortGuard, Reserved, Ruling, netns::Locality};
+use skiff_netns_proxy::{PortDecision, PortGuard, Reserved, netns::Locality};
 use tokio::{io::Interest, net::UnixDatagram};
 
 use super::*;
@@ -186,10 +186,10 @@ async fn listeners_are_handed_over_with_who_waits_and_closed_for_all_who_have_th
 }
 
 /// Gives every listener on the host the same ruling.
-struct Uniform(parking_lot::Mutex<Ruling>);
+struct Uniform(parking_lot::Mutex<PortDecision>);
 
 impl PortGuard for Uniform {
-    fn rule(&self, _: &str, _: Protocol, _: SocketAddr) -> Ruling {
+    fn rule(&self, _: &str, _: Protocol, _: SocketAddr) -> PortDecision {
         self.0.lock().clone()
     }
 }
@@ -201,16 +201,16 @@ async fn a_reserved_port_is_closed_and_stays_closed_while_the_cluster_address_wo
     let external = service_address();
     let mut web = service(to, Protocol::Tcp, ready(&[backend(1).await?.0]));
     web.external = vec![external.ip()];
-    let guard = Arc::new(Uniform(Ruling::Omitted.into()));
+    let guard = Arc::new(Uniform(PortDecision::Omitted.into()));
     let start = std::time::Instant::now();
     proxy.set_guard(guard.clone());
     proxy.set(web.clone()).await?;
     ensure!(!proxy.may_have_accepted(external, start));
-    *guard.0.lock() = Ruling::Granted;
+    *guard.0.lock() = PortDecision::Granted;
     proxy.set(web.clone()).await?;
     ensure!(ask(external).await? == 1);
     ensure!(proxy.may_have_accepted(external, std::time::Instant::now()));
-    *guard.0.lock() = Ruling::Refused(Reserved {
+    *guard.0.lock() = PortDecision::Refused(Reserved {
         owner: "the test".into(),
     });
     proxy.close_revoked().await;

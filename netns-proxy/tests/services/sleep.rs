@@ -2,7 +2,7 @@
 
 use skiff_netns_proxy::{
     Predial,
-    hold::{Demand, Gate, HoldError, Next, Settings, Verdict, Via},
+    hold::{Demand, Gate, HoldError, Next, Settings, Via, WakeReply},
     relay::abort,
     succession::{self, Phase, sockets},
 };
@@ -67,12 +67,12 @@ impl Sleeper {
         until(async || self.has_metric(&line).await).await
     }
 
-    /// Connects, gives the verdict if there is one, and expects a reset.
-    async fn resets(&self, verdict: Option<Verdict>) -> Result<()> {
+    /// Connects, gives the reply if there is one, and expects a reset.
+    async fn resets(&self, decision: Option<WakeReply>) -> Result<()> {
         let to = self.to;
         let client = tokio::spawn(async move { TcpStream::connect(to).await?.read_u8().await });
-        if let Some(verdict) = verdict {
-            self.demand().await?.answer(verdict);
+        if let Some(decision) = decision {
+            self.demand().await?.answer(decision);
         }
         let outcome = timeout(SOON, client).await??.map_err(|error| error.kind());
         ensure!(outcome == Err(io::ErrorKind::ConnectionReset), "{outcome:?}");
@@ -91,7 +91,7 @@ async fn held_clients_share_a_repeated_demand_and_are_served_even_if_half_closed
         assert_eq!((&*demand.service, demand.port), ("default/web", HIGH));
         assert!(timeout(Duration::ZERO, web.proxy.next_demand()).await.is_err());
         drop(demand);
-        web.demand().await?.answer(Verdict::Hold);
+        web.demand().await?.answer(WakeReply::Hold);
         web.demand().await?;
         assert_eq!(web.idle().await, None);
         web.set(&[backend(7).await?.0]).await?;
@@ -120,9 +120,9 @@ async fn a_backend_that_does_not_listen_yet_is_dialled_again_and_not_ejected() -
 }
 
 #[tokio::test]
-async fn a_hold_ends_with_a_verdict_its_client_or_its_timeout() -> Result<()> {
+async fn a_hold_ends_with_a_reply_its_client_or_its_timeout() -> Result<()> {
     let web = Sleeper::new(proxy()?).await?;
-    web.resets(Some(Verdict::Unavailable)).await?;
+    web.resets(Some(WakeReply::Unavailable)).await?;
     let predialer = web.proxy.predialer();
     let to = web.to;
     let pod = tokio::spawn(async move { predialer.cluster_address((CLIENT, 5000).into(), to).await });
@@ -168,7 +168,7 @@ async fn denied_and_excluded_clients_do_not_count() -> Result<()> {
     web.gate.configure(settings(SOON * 6));
     for backends in [dialer.forbidden.as_slice(), &[]] {
         web.set(backends).await?;
-        web.resets(Some(Verdict::Denied)).await?;
+        web.resets(Some(WakeReply::Denied)).await?;
     }
     assert!(Some(since.elapsed()) <= web.idle().await);
     Ok(())
@@ -204,9 +204,9 @@ async fn held_clients_are_limited_by_client_service_namespace_and_node() -> Resu
         let before = held.len();
         gate.configure(settings(SOON));
         let error = loop {
-            let mut visit = gate.enter(80, [10, 0, 0, client].into(), Via::OwnRoute);
-            match visit.wait(false).await {
-                Ok(_) => held.push(visit),
+            let mut activity = gate.enter(80, [10, 0, 0, client].into(), Via::OwnRoute);
+            match activity.wait(false).await {
+                Ok(_) => held.push(activity),
                 Err(error) => break error,
             }
         };

@@ -128,7 +128,7 @@ pub(crate) fn install_in_node(own: Ipv4Addr, nodes: &[AliasedNode]) -> Result<()
 
 fn install(own: Ipv4Addr, chains: Vec<Chain>) -> Result<(), Error> {
     // The table is not replaced as a whole, because a deletion waits for an RCU grace period.
-    let mut changes = Changes::of(TABLE).table();
+    let mut changes = Changes::ipv4(TABLE).table();
     for mut chain in chains {
         let rules = std::mem::take(&mut chain.rules);
         changes = changes

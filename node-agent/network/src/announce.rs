@@ -43,7 +43,7 @@ impl PodNetwork {
     ///
     /// # Errors
     /// `AddrInUse` if the address is one of the host's own, or an error from the kernel.
-    pub async fn is_beside(&self, address: Ipv4Addr) -> Result<bool, Error> {
+    pub async fn is_on_link(&self, address: Ipv4Addr) -> Result<bool, Error> {
         let find = move || interface_for(address, Owner::Pool).map_err(at(address));
         Ok(run_in(&self.host, find).await?.is_some())
     }
@@ -52,7 +52,7 @@ impl PodNetwork {
     /// again renews the lifetime.
     ///
     /// # Errors
-    /// As [`Self::is_beside`], and `NetworkUnreachable` where that returns false.
+    /// As [`Self::is_on_link`], and `NetworkUnreachable` where that returns false.
     pub async fn answer_for(&self, address: Ipv4Addr, lifetime: Duration) -> Result<(), Error> {
         run_in(&self.host, move || answer(address, Owner::Pool, lifetime)).await
     }
@@ -79,7 +79,7 @@ pub(crate) fn answer(address: Ipv4Addr, owner: Owner, lifetime: Duration) -> Res
 /// Removes an address if [`answer`] added it for this owner.
 pub(crate) fn withdraw(address: Ipv4Addr, owner: Owner) -> Result<(), Error> {
     let own = addresses().map_err(at(address))?;
-    let own = own.into_iter().filter(|own| own.is_lent(address, owner));
+    let own = own.into_iter().filter(|own| own.is_floating(address, owner));
     for known in own {
         let request = Request::route(
             format!("remove address {address}"),
@@ -106,7 +106,7 @@ pub(crate) struct InterfaceAddress {
 
 impl InterfaceAddress {
     /// Whether it is an address we answer for, not one of the host's own.
-    pub fn is_lent(&self, address: Ipv4Addr, owner: Owner) -> bool {
+    pub fn is_floating(&self, address: Ipv4Addr, owner: Owner) -> bool {
         self.net.addr() == address && self.owner == Some(owner)
     }
 }

@@ -40,7 +40,7 @@ use crate::{
     log::Log,
     nftables::Family,
     run_in,
-    syn::{Answerer, Dial, ForwardTable, Groups, RawSockets, Verdict},
+    syn::{Answerer, Dial, ForwardTable, Groups, RawSockets, SynAction},
 };
 
 /// The origin of a list of addresses at which a node's proxy may listen.
@@ -87,7 +87,7 @@ impl HoldSockets {
 }
 
 /// Answers held SYNs until it is dropped.
-pub(crate) struct Hold {
+pub(crate) struct SynResponder {
     gate: Arc<Gate>,
     /// `None` with egress by sockets, where nothing is forwarded to a host.
     forward: Mutex<Option<Arc<Mutex<ForwardTable>>>>,
@@ -105,7 +105,7 @@ struct Gate {
     hosts: RwLock<HashMap<HostAddresses, BTreeSet<IpAddr>>>,
 }
 
-impl Hold {
+impl SynResponder {
     /// Starts reading. SYNs that need the proxy wait until `proxy` has one.
     pub fn start(
         sockets: HoldSockets,
@@ -168,14 +168,14 @@ impl Hold {
 }
 
 impl Dial for Gate {
-    async fn dial(&self, from: SocketAddr, to: SocketAddr) -> Verdict {
+    async fn dial(&self, from: SocketAddr, to: SocketAddr) -> SynAction {
         if self.config.service_cidr.contains(to.ip()) || self.added.has_service(to.ip()) {
             if !is_accepting() {
-                return Verdict::Release(None);
+                return SynAction::Release(None);
             }
             return match self.proxy().await {
                 Some(proxy) => proxy.cluster_address(from, to).await.into(),
-                None => Verdict::Ignore,
+                None => SynAction::Ignore,
             };
         }
         let mode = self.egress.borrow().mode;
@@ -190,13 +190,13 @@ impl Dial for Gate {
 
 impl Gate {
     /// Has the proxy that listens at the host address `to` pre-dial, if there may be one.
-    async fn dial_host(&self, to: SocketAddr, local_source: Option<IpAddr>) -> Verdict {
+    async fn dial_host(&self, to: SocketAddr, local_source: Option<IpAddr>) -> SynAction {
         if !is_accepting() || !self.hosts.read().values().any(|hosts| hosts.contains(&to.ip())) {
-            return Verdict::Release(None);
+            return SynAction::Release(None);
         }
         match self.proxy().await {
             Some(proxy) => proxy.host_address(to, local_source).await.into(),
-            None => Verdict::Ignore,
+            None => SynAction::Ignore,
         }
     }
 

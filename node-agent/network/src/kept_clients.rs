@@ -102,7 +102,7 @@ impl PodRoutes {
     ///
     /// A route that the pod has made for certain clients does not count: it may be meant to ban them.
     pub fn diverts(&self, pod: IpAddr, client: IpAddr) -> bool {
-        let family = Family::of(pod);
+        let family = Family::from_ip(pod);
         // These addresses are reserved for documentation, so only a default route covers them.
         let anyone: IpAddr = match family {
             Family::V4 => Ipv4Addr::new(203, 0, 113, 254).into(),

@@ -54,7 +54,7 @@ use std::{
 use added_ranges::AddedRanges;
 use address::Addresses;
 use egress::Egress;
-use hold::{Hold, HoldSockets};
+use hold::{HoldSockets, SynResponder};
 use ipnet::{IpNet, Ipv6Net};
 use kept_clients::PodRoutes;
 use nftables::Family;
@@ -218,7 +218,7 @@ pub struct PodNetwork {
     /// Whether the kernel has the rules of `kept_clients`.
     keeps_clients: bool,
     /// `None` if the kernel cannot hold SYNs.
-    hold: Option<Hold>,
+    hold: Option<SynResponder>,
     proxy: watch::Sender<Option<Predialer>>,
 }
 
@@ -265,7 +265,7 @@ impl PodNetwork {
         let egress = Egress::start(&config, &added, &node, &host, &rules, groups, proxy.subscribe()).await?;
         let hold = sockets
             .ok()
-            .map(|sockets| Hold::start(sockets, &config, &added, &egress, proxy.subscribe()));
+            .map(|sockets| SynResponder::start(sockets, &config, &added, &egress, proxy.subscribe()));
         let pods = Pods::default();
         let ranges = [config.pod_cidr.v4, config.cluster_cidr.v4];
         let started = Translation::start(&node, ranges, &added, &rules, Arc::clone(&pods));
@@ -429,13 +429,21 @@ impl PodNetwork {
             .try_clone()
             .map_err(Error::during("keep the pod's namespace"))?;
         let builder = self.builders.namespace(pod_uid, again);
-        let wire = self.peer_network.wire();
+        let link_settings = self.peer_network.link_settings();
         let both = self.config.pod_cidr.pair(address);
         let extras = pod::Extras {
             own_sysctls,
             has_aliases: self.config.machine.has_aliases,
         };
-        pod::connect(&self.node, self.node_address, &builder, both, wire, extras).await?;
+        pod::connect(
+            &self.node,
+            self.node_address,
+            &builder,
+            both,
+            link_settings,
+            extras,
+        )
+        .await?;
         let pod = self.dialers.namespace(pod_uid, netns);
         let attached = AttachedPod {
             namespace: Arc::clone(&pod),
@@ -443,9 +451,9 @@ impl PodNetwork {
             redirects: tokio::sync::Mutex::new(self.first_redirects(is_new)),
         };
         self.pods.write().insert(address, Arc::new(attached));
-        if self.peer_network.wire() != wire {
+        if self.peer_network.link_settings() != link_settings {
             // The link settings changed for all pods before this pod was registered, so it missed the change.
-            self.rewire_pod(address, &pod).await;
+            self.apply_link_settings_to(address, &pod).await;
         }
         self.pods_changed.notify_waiters();
         Ok(both)

@@ -374,7 +374,7 @@ impl Route {
             .scope(scope)
             .table_id(self.table.into());
         let header = &mut message.get_mut().header;
-        header.address_family = number_of(Family::of(self.to.addr()));
+        header.address_family = number_of(Family::from_ip(self.to.addr()));
         header.destination_prefix_length = self.to.prefix_len();
         header.flags.set(RouteFlags::OnLink, self.is_via_on_link);
         let mut addresses = Vec::new();

@@ -173,7 +173,7 @@ pub fn has_own(address: IpAddr) -> io::Result<bool> {
 /// machine.
 pub fn towards(to: IpAddr) -> io::Result<IpAddr> {
     // Connecting a datagram socket only looks up the route.
-    let socket = UdpSocket::bind((Family::of(to).unspecified(), 0))?;
+    let socket = UdpSocket::bind((Family::from_ip(to).unspecified(), 0))?;
     socket.connect((to, 9))?;
     match socket.local_addr()?.ip() {
         source if source.is_unspecified() => Err(io::ErrorKind::AddrNotAvailable.into()),

@@ -69,7 +69,7 @@ impl PeerNetwork {
     }
 
     /// Returns the current settings for pods' interfaces.
-    pub fn wire(&self) -> LinkSettings {
+    pub fn link_settings(&self) -> LinkSettings {
         let packets_leave = self.is_world_routed || self.has_peers.load(Ordering::Relaxed);
         LinkSettings {
             mtu: Some(self.mtu.load(Ordering::Relaxed)).filter(|mtu| *mtu != 0),
@@ -101,7 +101,7 @@ impl PodNetwork {
             *self.peer_network.tunnel.lock() = Some(Arc::new(tunnel));
         }
         self.peer_network.mtu.store(mtu, Ordering::Relaxed);
-        self.rewire().await;
+        self.apply_link_settings().await;
         Ok(())
     }
 
@@ -126,7 +126,7 @@ impl PodNetwork {
         if has_peers != had_peers {
             // The segment size depends on whether there are peers, and must change before routes to them
             // exist.
-            self.rewire().await;
+            self.apply_link_settings().await;
         }
         tunnel.set_peers(peers).await?;
         // The MTU is measured to the endpoints in use. The peers' announced addresses may be behind a router
@@ -143,10 +143,10 @@ impl PodNetwork {
             return Ok(());
         }
         let mtu = self.mtu_to(&ends).await?;
-        if Some(mtu) != self.peer_network.wire().mtu {
+        if Some(mtu) != self.peer_network.link_settings().mtu {
             tunnel.set_mtu(mtu).await?;
             self.peer_network.mtu.store(mtu, Ordering::Relaxed);
-            self.rewire().await;
+            self.apply_link_settings().await;
         }
         Ok(())
     }
@@ -154,7 +154,7 @@ impl PodNetwork {
     /// Tells every peer this node's current address at once. Call it when the host's address has changed.
     pub fn handshake_peers(&self) {
         if let Some(tunnel) = self.peer_network.tunnel() {
-            tunnel.greet();
+            tunnel.send_keepalives();
         }
     }
 
@@ -219,7 +219,7 @@ impl PodNetwork {
     }
 
     /// Applies the current settings to the interfaces of all pods.
-    async fn rewire(&self) {
+    async fn apply_link_settings(&self) {
         let pods: Vec<(Ipv4Addr, Arc<Namespace>)> = self
             .pods
             .read()
@@ -227,15 +227,18 @@ impl PodNetwork {
             .map(|(address, pod)| (*address, Arc::clone(&pod.namespace)))
             .collect();
         for (address, namespace) in pods {
-            self.rewire_pod(address, &namespace).await;
+            self.apply_link_settings_to(address, &namespace).await;
         }
         if let Some(namespace) = self.stand_in.namespace.get() {
-            self.rewire_pod(host::address(&self.config).v4, namespace).await;
+            self.apply_link_settings_to(host::address(&self.config).v4, namespace)
+                .await;
         }
     }
 
-    pub(crate) async fn rewire_pod(&self, address: Ipv4Addr, pod: &Namespace) {
-        if let Err(error) = pod::set_wire(&self.node, pod, address, self.peer_network.wire()).await {
+    pub(crate) async fn apply_link_settings_to(&self, address: Ipv4Addr, pod: &Namespace) {
+        if let Err(error) =
+            pod::set_link_settings(&self.node, pod, address, self.peer_network.link_settings()).await
+        {
             // The failure is expected for a pod that is being removed.
             tracing::debug!(%address, %error, "set up the interface of a pod again");
         }

@@ -66,7 +66,7 @@ pub(crate) async fn connect(
     node_address: PodAddress,
     pod: &Arc<Namespace>,
     address: PodAddress,
-    wire: LinkSettings,
+    link_settings: LinkSettings,
     extras: Extras,
 ) -> Result<(), Error> {
     let own_sysctls = extras.own_sysctls;
@@ -75,10 +75,10 @@ pub(crate) async fn connect(
     let connected = format!("connected to {id}");
     let outside = find_node_end(node, address.v4).await?;
     if outside.is_some_and(|outside| outside.alias.as_ref() == Some(&connected)) {
-        set_wire(node, pod, address.v4, wire).await?;
+        set_link_settings(node, pod, address.v4, link_settings).await?;
     } else {
         run_in(pod, move || prepare(address, &own_sysctls.already_set)).await?;
-        create(node, node_address, pod, address, wire).await?;
+        create(node, node_address, pod, address, link_settings).await?;
         if extras.has_aliases {
             run_in(pod, move || aliases::install_in_pod(address.v4)).await?;
         }
@@ -115,7 +115,7 @@ async fn create(
     node_address: PodAddress,
     pod: &Arc<Namespace>,
     address: PodAddress,
-    wire: LinkSettings,
+    link_settings: LinkSettings,
 ) -> Result<(), Error> {
     let name = veth_name(address.v4);
     // The pod's namespace by descriptor; the pod's thread may be elsewhere by then.
@@ -130,7 +130,7 @@ async fn create(
         let index = link::index_of(&outside)?;
         let mut requests = vec![link::set_alias(index, CONNECTING)];
         requests.extend(routes_to_pod(index, node_address, address));
-        requests.extend(wire.mtu.map(|mtu| link::set_mtu(index, mtu)));
+        requests.extend(link_settings.mtu.map(|mtu| link::set_mtu(index, mtu)));
         link::ensure(&requests)?;
         link::set_segments(index, Segments::Large);
         Ok(())
@@ -140,9 +140,9 @@ async fn create(
         let index = link::index_of(INTERFACE)?;
         let mut requests = vec![link::set_up(index)];
         requests.extend(address.all().flat_map(|address| routes_of_pod(index, address)));
-        requests.extend(wire.mtu.map(|mtu| link::set_mtu(index, mtu)));
+        requests.extend(link_settings.mtu.map(|mtu| link::set_mtu(index, mtu)));
         link::ensure(&requests)?;
-        link::set_segments(index, wire.segments);
+        link::set_segments(index, link_settings.segments);
         Ok(())
     })
     .await?;
@@ -185,7 +185,7 @@ pub(crate) fn gateway(family: Family) -> IpAddr {
 
 /// Returns the requests that configure one of a pod's addresses, at the pod's end.
 fn routes_of_pod(index: u32, address: IpAddr) -> Vec<Request> {
-    let family = Family::of(address);
+    let family = Family::from_ip(address);
     let gateway = gateway(family);
     let to_gateway = Route {
         device: Some(index),
@@ -209,23 +209,24 @@ fn routes_of_pod(index: u32, address: IpAddr) -> Vec<Request> {
 }
 
 /// Applies the settings to a connected pod's veth pair. The pod's end keeps an MTU that the pod has chosen.
-pub(crate) async fn set_wire(
+pub(crate) async fn set_link_settings(
     node: &Namespace,
     pod: &Namespace,
     address: Ipv4Addr,
-    wire: LinkSettings,
+    link_settings: LinkSettings,
 ) -> Result<(), Error> {
     let Some(outside) = find_node_end(node, address).await? else {
         return Ok(());
     };
-    let set_mtu = move |index: u32| link::ensure(wire.mtu.map(|mtu| link::set_mtu(index, mtu)).as_slice());
+    let set_mtu =
+        move |index: u32| link::ensure(link_settings.mtu.map(|mtu| link::set_mtu(index, mtu)).as_slice());
     let index = outside.index;
     // The node's end has the MTU that the pod's end was last given, so it changes last.
     run_in(pod, move || {
         let Some(inside) = find_peer(&outside)? else {
             return Ok(());
         };
-        link::set_segments(inside.index, wire.segments);
+        link::set_segments(inside.index, link_settings.segments);
         if inside.mtu == outside.mtu {
             set_mtu(inside.index)?;
         }

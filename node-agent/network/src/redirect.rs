@@ -85,7 +85,7 @@ impl PodNetwork {
 fn install(family: Family, redirects: &[Redirect]) -> Result<(), Error> {
     let of_family = redirects
         .iter()
-        .filter(|redirect| Family::of(redirect.to) == family);
+        .filter(|redirect| Family::from_ip(redirect.to) == family);
     let rules = Vec::from_iter(of_family.map(|redirect| {
         let port = redirect.from.port();
         Rule::new()

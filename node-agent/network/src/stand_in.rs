@@ -62,12 +62,12 @@ impl PodNetwork {
                 self.node_address,
                 &namespace,
                 own,
-                self.peer_network.wire(),
+                self.peer_network.link_settings(),
                 pod::Extras::default(),
             )
             .await?;
             // The link settings may have changed while the stand-in was being connected.
-            self.rewire_pod(own.v4, self.stand_in.namespace.get_or_init(|| namespace))
+            self.apply_link_settings_to(own.v4, self.stand_in.namespace.get_or_init(|| namespace))
                 .await;
         }
         drop(changing);

@@ -97,7 +97,7 @@ pub fn own_address(source: IpAddr) -> io::Result<IpAddr> {
 }
 
 fn own_among(all: &[InterfaceAddress], source: Ipv4Addr) -> Option<Ipv4Addr> {
-    if !all.iter().any(|known| known.is_lent(source, Owner::Api)) {
+    if !all.iter().any(|known| known.is_floating(source, Owner::Api)) {
         return Some(source);
     }
     announce::nearest(all, source).map(|own| own.net.addr())

@@ -20,7 +20,7 @@ pub(crate) struct Restriction {
 
 impl Restriction {
     /// Finds the restricting annotations among those whose key `counts` accepts.
-    pub fn of(metadata: &ObjectMeta, counts: impl Fn(&str) -> bool) -> Option<Self> {
+    pub fn find(metadata: &ObjectMeta, counts: impl Fn(&str) -> bool) -> Option<Self> {
         let all = metadata.annotations.as_ref()?.iter();
         let mut found = annotations::review(all.map(|(key, value)| (key.as_str(), value.as_str())));
         found.retain(|(key, effect)| *effect != Effect::Ignored && counts(key));
@@ -40,7 +40,7 @@ impl Restriction {
 
 /// Returns the annotations by which a Service may restrict access, as those of Kong, AWS and HAProxy can.
 pub(crate) fn access_rule(service: &ObjectMeta) -> Option<String> {
-    Restriction::of(service, |_| true).map(|restriction| restriction.annotations)
+    Restriction::find(service, |_| true).map(|restriction| restriction.annotations)
 }
 
 /// Returns a common prefix of all paths that `path` matches, if another controller would read it as a regular

@@ -33,7 +33,7 @@ struct IngressListeners {
 
 impl EarlierPorts {
     /// Reads the annotations of a Node. One that does not parse names no port.
-    pub fn of(node: &Node) -> Self {
+    pub fn from_node(node: &Node) -> Self {
         let annotation = |key| node.annotations().get(key).map_or("null", String::as_str);
         let report: Report = serde_json::from_str(annotation(REPORT_ANNOTATION)).unwrap_or_default();
         let located = |socket: &Socket| Socket {

@@ -53,7 +53,7 @@ use std::{
 
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
-use skiff_netns_proxy::{Handover, exposition::Exposition, hold::Visit, succession};
+use skiff_netns_proxy::{Handover, exposition::Exposition, hold::ActivityGuard, succession};
 use skiff_node_client::NodeContext;
 use skiff_objects::PodFacts as _;
 use skiff_pod_network::{OwnSysctls, PodAddress, PodNetwork};
@@ -190,7 +190,7 @@ impl Traffic {
         let (policies, pod_events) = mpsc::unbounded_channel();
         let traffic = Self {
             context: Arc::new(Context {
-                ports: Arc::new(ports::Ports::of_agent(&config, &node, kubelet_port)),
+                ports: Arc::new(ports::Ports::for_agent(&config, &node, kubelet_port)),
                 kubelet_port,
                 config,
                 problems: Problems::new(&node.name),
@@ -404,8 +404,8 @@ impl Traffic {
     }
 
     /// Keeps the Services that have this pod and port as an endpoint awake, until the result is dropped.
-    pub fn visit_pod(&self, namespace: &str, pod: &str, port: u16) -> Vec<Visit> {
-        self.services.sleepers.visit(namespace, pod, port)
+    pub fn visit_pod(&self, namespace: &str, pod: &str, port: u16) -> Vec<ActivityGuard> {
+        self.services.sleepers.keep_awake(namespace, pod, port)
     }
 
     /// Returns the JSON of the node's `/ingress` path.

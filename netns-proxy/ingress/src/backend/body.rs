@@ -13,7 +13,7 @@ use hyper::body::Incoming;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use crate::{buffer::Reader, front::UnreadBody, headers, refusal::Refusal};
+use crate::{buffer::Reader, downstream::UnreadBody, headers, refusal::Refusal};
 
 /// How far a mirror may fall behind before it is cut off. A mirror never slows the request.
 const MAX_COPY_BYTES: usize = 1 << 20;

@@ -307,7 +307,7 @@ impl Call<'_> {
     /// Classifies an error of [`Self::secure`].
     fn fault_of_securing(&self, error: &io::Error) -> Fault {
         match self.tls {
-            Some(_) => Fault::of_handshake(error),
+            Some(_) => Fault::from_handshake(error),
             None => Fault::Closed,
         }
     }
@@ -318,7 +318,7 @@ impl Call<'_> {
         } else {
             Fault::Closed
         };
-        Fault::of_request(error, lost)
+        Fault::from_request(error, lost)
     }
 
     fn alpn(&self) -> &'static str {
@@ -418,7 +418,7 @@ impl Call<'_> {
         Err(match error.kind() {
             io::ErrorKind::TimedOut => Refusal::ConnectTimeout,
             _ if has_accepted => Refusal::BadGateway(self.fault_of_securing(&error)),
-            _ => Refusal::BadGateway(Fault::of_connect(&error)),
+            _ => Refusal::BadGateway(Fault::from_connect(&error)),
         })
     }
 

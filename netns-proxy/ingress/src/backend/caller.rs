@@ -4,7 +4,7 @@
 use std::{io, net::IpAddr};
 
 use http::{HeaderMap, HeaderValue, header::USER_AGENT};
-use skiff_netns_proxy::hold::{HoldError, Next, Visit};
+use skiff_netns_proxy::hold::{ActivityGuard, HoldError, Next};
 use tokio::net::TcpStream;
 
 use super::Group;
@@ -14,7 +14,7 @@ use crate::refusal::Refusal;
 #[derive(Default)]
 pub(crate) struct Caller {
     /// `None` for a monitor's request, and for a group without a Service.
-    visit: Option<Visit>,
+    activity_guard: Option<ActivityGuard>,
     obstacle: Obstacle,
 }
 
@@ -43,23 +43,23 @@ impl Caller {
             return Self::default();
         }
         Self {
-            visit: Some(service.gate.enter(service.port, client, group.reach().into())),
+            activity_guard: Some(service.gate.enter(service.port, client, group.reach().into())),
             obstacle: Obstacle::Absent,
         }
     }
 
     pub(super) fn is_held(&self) -> bool {
-        self.visit.as_ref().is_some_and(Visit::is_held)
+        self.activity_guard.as_ref().is_some_and(ActivityGuard::is_held)
     }
 
     /// Whether the backends are incomplete, or may have been withdrawn while this process drains.
     pub(super) fn must_wait(&self) -> bool {
-        self.visit.as_ref().is_some_and(Visit::must_wait)
+        self.activity_guard.as_ref().is_some_and(ActivityGuard::must_wait)
     }
 
     pub(super) fn connected(&mut self) {
-        if let Some(visit) = &mut self.visit {
-            visit.connected();
+        if let Some(activity_guard) = &mut self.activity_guard {
+            activity_guard.connected();
         }
     }
 
@@ -87,17 +87,17 @@ impl Caller {
         } else {
             refusal
         };
-        let visit = self.visit.as_mut().ok_or(unheld)?;
+        let activity_guard = self.activity_guard.as_mut().ok_or(unheld)?;
         let may_pass = match std::mem::take(&mut self.obstacle) {
             Obstacle::Absent => true,
-            Obstacle::Denied => visit.outlasts_denial(),
+            Obstacle::Denied => activity_guard.outlasts_denial(),
             Obstacle::Handshake => false,
         };
         // A group that has been removed gets no more endpoints.
         if !may_pass || refusal == Refusal::Overloaded || group.service.load().is_none() {
             return Err(refusal);
         }
-        match visit.wait(has_backends).await {
+        match activity_guard.wait(has_backends).await {
             Ok(Next::Retry) => Ok(None),
             Ok(Next::Successor(socket)) => TcpStream::from_std(socket)
                 .map(Some)

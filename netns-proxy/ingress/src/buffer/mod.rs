@@ -21,7 +21,7 @@ use tracing::debug;
 
 pub(crate) use self::disk::Disk;
 use self::disk::{BodyFile, Owner};
-use crate::{front::Client, refusal::Refusal};
+use crate::{downstream::Client, refusal::Refusal};
 
 /// The largest body that stays in memory, and the size of a read from a file.
 pub(crate) const MEMORY_BYTES: usize = 64 * 1024;

@@ -65,7 +65,7 @@ pub enum Field {
 
 impl Field {
     /// Returns the field's first value in a request.
-    pub(crate) fn of<'a>(&self, headers: &'a HeaderMap) -> Option<&'a [u8]> {
+    pub(crate) fn value_in<'a>(&self, headers: &'a HeaderMap) -> Option<&'a [u8]> {
         match self {
             Self::Header(name) => headers.get(name).map(HeaderValue::as_bytes),
             Self::Cookie(name) => headers::cookie(headers, name),

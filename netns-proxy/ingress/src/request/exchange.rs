@@ -10,7 +10,7 @@ use crate::{
     Fault, Rule,
     access_log::Entry,
     backend::{Call, Caller, ResponseConnection},
-    front::{OpenRequest, Worker},
+    downstream::{OpenRequest, Worker},
     refusal::Refusal,
     routing::{Choice, Target},
     stats::RouteStats,

@@ -14,7 +14,7 @@ use super::{Answer, Exchange, Facts, Text, filters, guards, url};
 use crate::{
     AuthServer, ExternalAuth,
     backend::{Call, Caller, RequestBody},
-    front::OpenRequest,
+    downstream::OpenRequest,
     headers::{self, OwnNames},
     peer::scheme,
     refusal::Refusal,
@@ -35,8 +35,8 @@ pub(super) async fn ask(
     facts: &Facts,
     head: &Parts,
 ) -> Result<HeaderMap, Answer> {
-    let verdict = send(exchange, auth, facts, head).await;
-    let response::Parts { status, headers, .. } = verdict.map_err(|error| {
+    let decision = send(exchange, auth, facts, head).await;
+    let response::Parts { status, headers, .. } = decision.map_err(|error| {
         debug!(route = exchange.target.route.owner, %error, "the authentication server gave no answer");
         if let Refusal::BadGateway(fault) = error {
             exchange.report_auth_server(fault);
@@ -100,14 +100,20 @@ fn subrequest(
         facts.target(),
     ];
     for (name, value) in [
-        ("x-original-url", Text::of(request, &url)?),
-        ("x-original-uri", Text::of(request, &[facts.target()])?),
-        ("x-original-method", Text::of(request, &[facts.method.as_str()])?),
+        ("x-original-url", Text::concat(request, &url)?),
+        ("x-original-uri", Text::concat(request, &[facts.target()])?),
+        (
+            "x-original-method",
+            Text::concat(request, &[facts.method.as_str()])?,
+        ),
         (
             "x-auth-request-redirect",
             url::expand(request, &auth.return_to, facts, None)?,
         ),
-        ("x-sent-from", Text::of(request, &["nginx-ingress-controller"])?),
+        (
+            "x-sent-from",
+            Text::concat(request, &["nginx-ingress-controller"])?,
+        ),
     ] {
         let name = HeaderName::from_static(name);
         headers::remove_spellings(&mut head.headers, &name);

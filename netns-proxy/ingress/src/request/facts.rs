@@ -6,7 +6,7 @@ use http::{HeaderValue, Method, Uri, request::Parts};
 
 use crate::{
     backend::{Caller, Group},
-    front::Client,
+    downstream::Client,
     peer::Origin,
     refusal::Refusal,
     routing::{RouteMatch, canonical_name},

@@ -10,7 +10,7 @@ use super::{ACME_PREFIX, Answer, Exchange, Facts, ResponseBody, Text, cors, redi
 use crate::{
     Filter, HeaderEdits,
     backend::Group,
-    front::OpenRequest,
+    downstream::OpenRequest,
     headers::{self, OwnNames},
     path,
     refusal::Refusal,

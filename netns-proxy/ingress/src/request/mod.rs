@@ -39,7 +39,7 @@ use crate::{
     Fault,
     access_log::Entry,
     backend::RequestBody,
-    front::{Client, OpenRequest, UnreadBody},
+    downstream::{Client, OpenRequest, UnreadBody},
     headers,
     refusal::Refusal,
 };
@@ -58,7 +58,7 @@ pub(crate) async fn handle(
     let is_head = head.method == Method::HEAD;
     let client = open.client();
     let access_log = client.proxy().access_log.as_ref();
-    let mut log = access_log.map(|log| Entry::of_request(log, client.peer.ip, &head));
+    let mut log = access_log.map(|log| Entry::from_request(log, client.peer.ip, &head));
     let routed = async {
         open.check_memory()?;
         let mut facts = prepare(client, &mut head, &body)?;

@@ -13,7 +13,7 @@ use tracing::debug;
 
 use super::{Exchange, guards};
 use crate::{
-    Filter, access_log::Entry, backend::Caller, front::OpenRequest, refusal::Refusal, routing::Target,
+    Filter, access_log::Entry, backend::Caller, downstream::OpenRequest, refusal::Refusal, routing::Target,
 };
 
 /// Serves an upgraded connection until both sides have closed.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Uri, uri::PathAndQuery};
 use percent_encoding::{AsciiSet, percent_encode};
 
-use crate::{config::MAX_HEADER_BYTES, front::OpenRequest, refusal::Refusal};
+use crate::{config::MAX_HEADER_BYTES, downstream::OpenRequest, refusal::Refusal};
 
 /// The first allocation, which most URLs fit into.
 const MIN_CAPACITY: usize = 128;
@@ -27,7 +27,7 @@ impl<'a> Text<'a> {
     }
 
     /// Returns the concatenation of `parts`.
-    pub fn of(request: &'a OpenRequest, parts: &[&str]) -> Result<Self, Refusal> {
+    pub fn concat(request: &'a OpenRequest, parts: &[&str]) -> Result<Self, Refusal> {
         let mut text = Self::new(request);
         parts.iter().try_for_each(|part| text.push(part))?;
         Ok(text)

@@ -7,7 +7,7 @@ use skiff_formats::pattern::{Captures, Steps};
 use super::{Facts, Text};
 use crate::{
     PathRewrite, Redirect, Route, Template,
-    front::OpenRequest,
+    downstream::OpenRequest,
     model::Piece,
     path::{self, Reading},
     peer::{default_port, scheme},
@@ -171,7 +171,7 @@ pub(super) fn absolute<'a>(
     port: Option<u16>,
     target: impl AsRef<[u8]>,
 ) -> Result<Text<'a>, Refusal> {
-    let mut text = Text::of(request, &[scheme(is_https), "://", host])?;
+    let mut text = Text::concat(request, &[scheme(is_https), "://", host])?;
     if let Some(port) = port.filter(|port| *port != default_port(is_https)) {
         text.push(format!(":{port}"))?;
     }
@@ -190,7 +190,7 @@ pub(super) fn location<'a>(
 ) -> Result<Text<'a>, Refusal> {
     let target = match &redirect.path {
         Some(path) => rewrite(request, path, route, facts)?,
-        None => Text::of(request, &[facts.target()])?,
+        None => Text::concat(request, &[facts.target()])?,
     };
     let kept_port = if is_direct {
         Some(facts.port)

@@ -194,16 +194,16 @@ impl Router {
 
     /// Returns the indexes of the Ingress table in which `namespace` has routes for `name`, the most specific
     /// first.
-    fn of_namespace<'a>(&'a self, namespace: &str, name: &str) -> impl Iterator<Item = &'a Paths> {
+    fn for_namespace<'a>(&'a self, namespace: &str, name: &str) -> impl Iterator<Item = &'a Paths> {
         self.nested(name)
-            .filter_map(move |host| host.of_namespace(namespace))
+            .filter_map(move |host| host.for_namespace(namespace))
     }
 
     /// Returns the namespace whose Ingresses name and serve `name`.
     fn owner(&self, name: &str) -> Option<&str> {
         let hosts = self.hosts.named(name).map(|position| &self.ordered[*position]);
         hosts
-            .filter(|host| host.has_routes() || self.of_namespace(host.owner(), name).next().is_some())
+            .filter(|host| host.has_routes() || self.for_namespace(host.owner(), name).next().is_some())
             .map(|host| host.owner())
             .next()
     }
@@ -213,7 +213,7 @@ impl Router {
     fn passthrough(&self, name: &str) -> Option<&Arc<Target>> {
         let host = self.nested(name).next()?;
         match host.reserved_for() {
-            Some(owner) => self.of_namespace(owner, name).next()?.passthrough.as_ref(),
+            Some(owner) => self.for_namespace(owner, name).next()?.passthrough.as_ref(),
             None => host.all().find_map(|paths| paths.passthrough.as_ref()),
         }
     }
@@ -247,12 +247,12 @@ impl Router {
 
     /// Routes a request as if the Ingress table had only the tenants of `namespace`.
     fn route_alone(&self, namespace: &str, name: &str, head: &Parts) -> Result<RouteMatch, Refusal> {
-        let mut indexes = self.of_namespace(namespace, name);
+        let mut indexes = self.for_namespace(namespace, name);
         let mut view = View::new(once(indexes.next().ok_or(Refusal::NoRoute)?));
         // The nearest host with routes hides the broader routes of other namespaces, also of those in one
         // tenant with this one.
         let nearest = self.nested(name).find(|host| host.has_routes());
-        if nearest.is_some_and(|host| host.of_namespace(namespace).is_none()) {
+        if nearest.is_some_and(|host| host.for_namespace(namespace).is_none()) {
             view.namespace = Some(namespace);
         }
         if let Some(outcome) = decided(view.route(head)) {

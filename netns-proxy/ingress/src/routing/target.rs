@@ -52,7 +52,7 @@ impl Target {
                 .iter()
                 .map(|backend| registry.group(&backend.upstream.group))
                 .collect(),
-            stats: RouteLabels::of(&route)
+            stats: RouteLabels::for_route(&route)
                 .map(|labels| registry.stats(labels))
                 .collect(),
             side_groups: mirrors

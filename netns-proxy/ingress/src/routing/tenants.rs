@@ -79,7 +79,7 @@ impl Tenants {
 
     /// Returns the path index of the tenant that `namespace` belongs to, if the namespace has routes on this
     /// host.
-    pub fn of_namespace(&self, namespace: &str) -> Option<&Paths> {
+    pub fn for_namespace(&self, namespace: &str) -> Option<&Paths> {
         let has_routes = |tenant: &&Tenant| {
             let found = tenant
                 .namespaces

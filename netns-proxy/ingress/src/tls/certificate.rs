@@ -51,7 +51,7 @@ impl Certificate {
         let chain = parse_chain(chain)?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| CertificateError::NoKey)?;
         let key = ring::sign::any_supported_type(&key).map_err(|_| CertificateError::UnsupportedKey)?;
-        let public = PublicKey::of(&chain[0]).map_err(CertificateError::Malformed)?;
+        let public = PublicKey::from_certificate(&chain[0]).map_err(CertificateError::Malformed)?;
         if key.public_key().as_deref() != Some(public.der) {
             return Err(CertificateError::KeyMismatch);
         }

@@ -14,7 +14,7 @@ pub(super) struct PublicKey<'a> {
 }
 
 impl<'a> PublicKey<'a> {
-    pub fn of(certificate: &'a [u8]) -> Result<Self, rustls::Error> {
+    pub fn from_certificate(certificate: &'a [u8]) -> Result<Self, rustls::Error> {
         Self::find(certificate).ok_or(CertificateError::BadEncoding.into())
     }
 

@@ -47,7 +47,7 @@ macro_rules! verify_signatures {
                 message,
                 signature: signed.signature(),
             };
-            proof.verify(&PublicKey::of(certificate)?)
+            proof.verify(&PublicKey::from_certificate(certificate)?)
         }
     };
 }
@@ -216,7 +216,7 @@ mod tests {
         for (der, (name, own, expected)) in certificates.iter().zip(CASES) {
             let (_, certificate) = x509_parser::parse_x509_certificate(der).unwrap();
             assert_eq!(certificate.subject().to_string(), format!("CN={name}"));
-            let key = PublicKey::of(der).unwrap();
+            let key = PublicKey::from_certificate(der).unwrap();
             assert_eq!(key.der, certificate.public_key().raw);
             let passes = |scheme, message: &[u8]| {
                 [ProtocolVersion::TLSv1_2, ProtocolVersion::TLSv1_3].map(|version| {
@@ -244,6 +244,6 @@ mod tests {
     #[test]
     fn a_truncated_certificate_has_no_key() {
         let der = certificates().remove(0);
-        assert!((0..der.len()).all(|length| PublicKey::of(&der[..length]).is_err()));
+        assert!((0..der.len()).all(|length| PublicKey::from_certificate(&der[..length]).is_err()));
     }
 }

@@ -189,7 +189,7 @@ async fn a_body_whose_room_is_taken_halfway_continues_as_a_stream() {
         eventually(|| on_disk(&fixture) >= 236 * KIB).await;
         // A writer keeps up to 64 KiB in memory, so each upload has then written all that it will.
         let own = on_disk(&fixture);
-        let rival = begin_upload(&fixture, 600 * KIB).await;
+        let competitor = begin_upload(&fixture, 600 * KIB).await;
         eventually(|| on_disk(&fixture) >= own + 536 * KIB).await;
         sender
             .unbounded_send(Ok(Frame::data(data.slice(300 * KIB..800 * KIB))))
@@ -198,7 +198,7 @@ async fn a_body_whose_room_is_taken_halfway_continues_as_a_stream() {
         sender
             .unbounded_send(Ok(Frame::data(data.slice(800 * KIB..))))
             .unwrap();
-        rival
+        competitor
     });
     assert!(soon(response.collect()).await.unwrap().to_bytes() == data);
 }

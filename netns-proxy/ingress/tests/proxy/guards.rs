@@ -175,7 +175,7 @@ async fn the_authentication_server_decides_and_alone_states_the_identity() {
             guarded("/", |guards| guards.external = external(server)),
             route("", prefix("/sso"), "sso"),
         ]));
-        for (verdict, expected) in [
+        for (decision, expected) in [
             (
                 202,
                 &[
@@ -192,7 +192,7 @@ async fn the_authentication_server_decides_and_alone_states_the_identity() {
             let forged = "X-User: forged\nX_User: forged\nConnection: x-seen";
             assert_has(
                 &fixture
-                    .ask(&format!("PUT /x/../a?b\nCookie: {verdict}\n{forged}"))
+                    .ask(&format!("PUT /x/../a?b\nCookie: {decision}\n{forged}"))
                     .await,
                 expected,
             );

@@ -14,7 +14,7 @@ use skiff_ingress::{
 };
 use skiff_netns_proxy::{
     Config, Dialer, Handover, Proxy,
-    hold::{Gate, Settings, Verdict},
+    hold::{Gate, Settings, WakeReply},
     netns::Namespace,
 };
 use skiff_protocol::sleep::Monitors;
@@ -90,12 +90,12 @@ impl Sleeper {
         );
     }
 
-    async fn answer(&self, verdict: Verdict) {
-        soon(self.proxy.next_demand()).await.answer(verdict);
+    async fn answer(&self, decision: WakeReply) {
+        soon(self.proxy.next_demand()).await.answer(decision);
     }
 
     async fn wake(&self, backend: SocketAddr) {
-        self.answer(Verdict::Hold).await;
+        self.answer(WakeReply::Hold).await;
         self.set(&[backend]);
     }
 
@@ -140,7 +140,7 @@ async fn a_refusing_backend_is_dialled_until_it_listens_and_a_tunnel_is_activity
     let mut client = fixture
         .send(&format!("GET / HTTP/1.1\r\nHost: a\r\n{upgrade}"))
         .await;
-    web.answer(Verdict::Hold).await;
+    web.answer(WakeReply::Hold).await;
     let (mut server, _) = soon(socket.listen(1).unwrap().accept()).await.unwrap();
     read_head(&mut server).await;
     server
@@ -253,15 +253,15 @@ async fn an_authentication_server_a_canary_and_a_mirror_wake() {
 
 #[tokio::test]
 async fn a_failed_wake_is_reported_and_not_retried() {
-    for (timeout, verdict, expected) in [
+    for (timeout, decision, expected) in [
         (
             LONG,
-            Verdict::Unavailable,
+            WakeReply::Unavailable,
             "503 Service Unavailable: the service cannot be started",
         ),
         (
             SHORT,
-            Verdict::Hold,
+            WakeReply::Hold,
             "504 Gateway Timeout: timed out waiting for the service to start",
         ),
     ] {
@@ -275,7 +275,7 @@ async fn a_failed_wake_is_reported_and_not_retried() {
             // The timeout of an attempt does not end a hold.
             rule.limits.attempt = Some(SHORT / 10);
         });
-        assert_has(&join!(fixture.ask("GET /"), web.answer(verdict)).0, &[expected]);
+        assert_has(&join!(fixture.ask("GET /"), web.answer(decision)).0, &[expected]);
     }
 }
 

@@ -332,8 +332,8 @@ impl Zone {
         };
         let mut answers = Vec::new();
         let mut additionals = Vec::new();
-        // Endpoints share their lists of ports and may share a name, so each list is sifted only once, and is
-        // read only once for each name.
+        // Endpoints share their lists of ports and may share a name, so each list is filtered only once, and
+        // is read only once for each name.
         let mut asked: HashMap<*const NamedPort, Vec<u16>> = HashMap::new();
         let mut read: HashMap<Name, (HashSet<*const NamedPort>, HashSet<u16>)> = HashMap::new();
         for (target, address, lists) in of_service.chain(of_endpoints) {

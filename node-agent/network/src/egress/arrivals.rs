@@ -81,7 +81,7 @@ fn table<'a>(name: &'a str, family: Family, forwards: &[HostForward]) -> Table<'
     let mut rules = Vec::new();
     let mut last_clients = None;
     for forward in forwards {
-        if Family::of(forward.from.ip()) != family {
+        if Family::from_ip(forward.from.ip()) != family {
             continue;
         }
         let port = forward.from.port();
@@ -113,7 +113,7 @@ fn table<'a>(name: &'a str, family: Family, forwards: &[HostForward]) -> Table<'
 fn set(name: String, family: Family, clients: &[RangeInclusive<IpAddr>]) -> Set {
     let of_family = clients
         .iter()
-        .filter(|range| Family::of(*range.start()) == family);
+        .filter(|range| Family::from_ip(*range.start()) == family);
     let ranges = of_family.map(|range| AddressRange {
         first: *range.start(),
         last: *range.end(),

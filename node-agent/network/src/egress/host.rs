@@ -80,7 +80,7 @@ pub(super) async fn update_ranges(
     run_in(host, move || {
         let index = link::index_of(&name)?;
         for (own, services) in own.all().zip(services) {
-            let is_of_family = |range: &&IpNet| Family::of(range.addr()) == Family::of(own);
+            let is_of_family = |range: &&IpNet| Family::from_ip(range.addr()) == Family::from_ip(own);
             for range in gone.iter().filter(is_of_family) {
                 link::remove_route(&route(index, own, *range))?;
             }
@@ -97,7 +97,7 @@ pub(super) async fn update_ranges(
 fn route(index: u32, own: IpAddr, range: IpNet) -> Route {
     Route {
         device: Some(index),
-        via: Some(pod::gateway(Family::of(own))),
+        via: Some(pod::gateway(Family::from_ip(own))),
         is_via_on_link: true,
         source: Some(own),
         ..Route::new(range)
@@ -110,7 +110,7 @@ pub(crate) fn inbound_drop_table(own: IpAddr) -> Table<'static> {
     let to_host = Rule::new().to(own).drop();
     Table::new(
         TABLE,
-        Family::of(own),
+        Family::from_ip(own),
         vec![Chain::at(Hook::DestinationNat, "prerouting", vec![to_host])],
     )
 }

@@ -81,7 +81,7 @@ struct Key {
 
 impl Key {
     fn family(&self) -> Family {
-        Family::of(self.far)
+        Family::from_ip(self.far)
     }
 
     /// Domain and protocol of sockets.
@@ -114,7 +114,7 @@ fn request(packet: &[u8]) -> Option<(Key, &[u8])> {
         }
         _ => return None,
     };
-    let numbers = numbers(Family::of(far));
+    let numbers = numbers(Family::from_ip(far));
     if protocol != numbers.protocol || message.len() < ICMP_HEADER || message[0] != numbers.echo_request {
         return None;
     }

@@ -39,9 +39,9 @@ pub(crate) struct Masquerade {
 
 impl Masquerade {
     /// Returns the masquerading of a network, whether it is set up or not.
-    pub fn of(config: &Config) -> Result<Self, Error> {
+    pub fn new(config: &Config) -> Result<Self, Error> {
         Ok(Self {
-            names: Names::of(&config.dir)?,
+            names: Names::read(&config.dir)?,
         })
     }
 
@@ -52,7 +52,7 @@ impl Masquerade {
         host: &Arc<Namespace>,
         hold: Option<Groups>,
     ) -> Result<Self, Error> {
-        let masquerade = Self::of(config)?;
+        let masquerade = Self::new(config)?;
         match masquerade.set_up(node, host, hold).await {
             Ok(()) => Ok(masquerade),
             Err(error) => {

@@ -169,7 +169,7 @@ impl Egress {
         } else {
             Vec::new()
         };
-        let names = uplink::Names::of(&config.dir)?;
+        let names = uplink::Names::read(&config.dir)?;
         let uplink_address = names.node_address.into();
         let host_link = (!config.rootless).then_some(names);
         if let Some(names) = &host_link
@@ -283,7 +283,7 @@ impl Ipv4Egress {
             (Some(mode), _) => &[*mode],
             (None, false) if config.machine.is_used() => &[Mode::Sockets, Mode::Masquerade, Mode::Pasta],
             (None, false) if obstacle.is_some() => {
-                masquerade::Masquerade::of(config)?
+                masquerade::Masquerade::new(config)?
                     .leave_forwarding_on(host)
                     .await;
                 &[Mode::Sockets, Mode::Pasta, Mode::Masquerade]
@@ -333,7 +333,7 @@ impl Ipv4Egress {
         }
         if mode != Mode::Masquerade && !config.rootless {
             // The node's table stays until it is replaced: without it, pods' connections would be refused.
-            masquerade::Masquerade::of(config)?.remove_from(host).await?;
+            masquerade::Masquerade::new(config)?.remove_from(host).await?;
         }
         Ok(())
     }
@@ -490,7 +490,7 @@ impl InternalRanges {
             .flat_map(DualRange::all)
             .chain(self.added.networks());
         ranges
-            .filter(move |range| Family::of(range.addr()) == family)
+            .filter(move |range| Family::from_ip(range.addr()) == family)
             .map(|range| Rule::new().to(range.trunc()).accept())
     }
 }

@@ -76,7 +76,7 @@ impl Pasta {
             })?,
             target: node::mount_point(&config.dir),
             log: config.dir.join("pasta.log"),
-            names: Names::of(&config.dir)?,
+            names: Names::read(&config.dir)?,
             node: Arc::clone(node),
             host: Arc::clone(host),
             hold,

@@ -31,7 +31,7 @@ use super::{
     machine::{Destination, Machine},
     set_transparent,
 };
-use crate::{nftables::Family, policy, syn::Verdict};
+use crate::{nftables::Family, policy, syn::SynAction};
 
 static SHED: ShedCounter = ShedCounter::new(
     "skiff_egress_connections_shed_total",
@@ -123,18 +123,18 @@ impl Outbound {
         &self,
         from: SocketAddr,
         to: SocketAddr,
-        predial: impl Future<Output = Verdict>,
-    ) -> Verdict {
+        predial: impl Future<Output = SynAction>,
+    ) -> SynAction {
         if !self.inside.may_leave(to.ip()) {
             // An address of the node namespace itself, which answers for it.
-            return Verdict::Release(None);
+            return SynAction::Release(None);
         }
         let share = match self.admit(from, to) {
             Ok(share) => share,
-            Err(error) => return Verdict::Refuse(error),
+            Err(error) => return SynAction::Refuse(error),
         };
         let backend = match predial.await {
-            Verdict::Release(ticket) => ticket,
+            SynAction::Release(ticket) => ticket,
             other => return other,
         };
         match self.connect(from, to).await {
@@ -142,11 +142,11 @@ impl Outbound {
                 if let Some(backend) = backend {
                     tokio::spawn(backend.wait());
                 }
-                Verdict::Release(Some(self.parked.park((from, to), (world, share))))
+                SynAction::Release(Some(self.parked.park((from, to), (world, share))))
             }
             // The pod's own timeout decides; its next SYN starts another connect.
-            Err(error) if error.kind() == io::ErrorKind::TimedOut => Verdict::Ignore,
-            Err(error) => Verdict::Refuse(error),
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => SynAction::Ignore,
+            Err(error) => SynAction::Refuse(error),
         }
     }
 

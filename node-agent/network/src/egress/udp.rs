@@ -10,7 +10,6 @@ use std::{
     collections::BTreeMap,
     io::{self, IoSliceMut},
     net::{IpAddr, SocketAddr},
-    os::fd::AsRawFd,
     sync::Arc,
     time::Duration,
 };
@@ -187,7 +186,7 @@ fn host_socket(far: SocketAddr, sibling: Option<&UdpSocket>) -> io::Result<std::
         Some(sibling) => sibling.local_addr()?.port(),
         None => 0,
     };
-    let bind = |port| socket.bind(&SocketAddr::new(Family::of(far.ip()).unspecified(), port).into());
+    let bind = |port| socket.bind(&SocketAddr::new(Family::from_ip(far.ip()).unspecified(), port).into());
     // SO_REUSEPORT admits only sockets of the same user. It is off while the kernel chooses a port, which
     // could otherwise be another pod's.
     socket.set_reuse_port(port != 0)?;

@@ -42,7 +42,7 @@ pub(super) struct Names {
 impl Names {
     /// Returns the names of the network in `dir`, from its claimed number or else from the directory's hash.
     /// No two networks share a directory.
-    pub fn of(dir: &Path) -> Result<Self, Error> {
+    pub fn read(dir: &Path) -> Result<Self, Error> {
         // The hash must not stand in for a number that cannot be read, because another network may have it.
         let claimed = match fs::read_to_string(dir.join(NUMBER_FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
@@ -75,7 +75,7 @@ impl Names {
             .map_err(Error::during("keep the node namespace"))?;
         let dir = dir.to_owned();
         run_in(host, move || {
-            let first = Self::of(&dir)?.number;
+            let first = Self::read(&dir)?.number;
             for names in (first..first + NUMBERS).map(|number| Self::numbered(&dir, number)) {
                 link::ensure(&[link::add_veth(&names.host, names.group, UPLINK, into.as_fd())])?;
                 let found = link::find(&names.host).map_err(Error::during("find the host's interface"))?;
@@ -168,11 +168,11 @@ mod tests {
     fn the_hash_stands_in_only_for_a_number_that_was_never_claimed() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
-        assert_eq!(Names::of(dir).unwrap().number, hash(dir) % NUMBERS);
+        assert_eq!(Names::read(dir).unwrap().number, hash(dir) % NUMBERS);
         fs::write(dir.join(NUMBER_FILE), "7").unwrap();
-        assert_eq!(Names::of(dir).unwrap().host, "skiff-007");
+        assert_eq!(Names::read(dir).unwrap().host, "skiff-007");
         fs::remove_file(dir.join(NUMBER_FILE)).unwrap();
         fs::create_dir(dir.join(NUMBER_FILE)).unwrap();
-        Names::of(dir).unwrap_err();
+        Names::read(dir).unwrap_err();
     }
 }

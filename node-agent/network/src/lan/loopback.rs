@@ -37,7 +37,7 @@ use crate::{
     log::LogSocket,
     nftables::{self, Chain, Family, Hook, Rule, Table},
     run_in,
-    syn::{Answerer, Dial, Groups, HOLD, RawSockets, Verdict},
+    syn::{Answerer, Dial, Groups, HOLD, RawSockets, SynAction},
 };
 
 pub(super) const TABLE: &str = "skiff-loopback";
@@ -177,14 +177,14 @@ fn open_lookup(listening: SocketAddr) -> io::Result<SocketLookup> {
 }
 
 impl Dial for Forwarder {
-    async fn dial(&self, from: SocketAddr, to: SocketAddr) -> Verdict {
+    async fn dial(&self, from: SocketAddr, to: SocketAddr) -> SynAction {
         // After a failed lookup the client retransmits, unless the host has accepted it.
         if !matches!(self.host_sockets.has_socket(from, to), Ok(false)) {
-            return Verdict::Ignore;
+            return SynAction::Ignore;
         }
         match self.connect(from, to).await {
-            Ok(connected) => Verdict::Release(Some(self.parked.park((from, to), connected))),
-            Err(error) => Verdict::Refuse(error),
+            Ok(connected) => SynAction::Release(Some(self.parked.park((from, to), connected))),
+            Err(error) => SynAction::Refuse(error),
         }
     }
 }

@@ -69,13 +69,13 @@ impl Lan {
             .map_err(Error::during("create a network namespace"))?;
         let host = network.builders.namespace(&address.to_string(), netns);
         let address = network.config.pod_cidr.pair(address);
-        let wire = network.peer_network.wire();
+        let link_settings = network.peer_network.link_settings();
         pod::connect(
             &network.node,
             network.node_address,
             &host,
             address,
-            wire,
+            link_settings,
             pod::Extras::default(),
         )
         .await?;

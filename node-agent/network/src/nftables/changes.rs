@@ -24,7 +24,7 @@ pub(crate) struct Changes<'a> {
 
 impl<'a> Changes<'a> {
     /// Starts changes to an existing IPv4 table.
-    pub fn of(table: &'a str) -> Self {
+    pub fn ipv4(table: &'a str) -> Self {
         Self::within(Family::V4, table)
     }
 

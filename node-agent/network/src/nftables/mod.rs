@@ -98,7 +98,7 @@ pub(crate) enum End {
 }
 
 impl Family {
-    pub fn of(address: IpAddr) -> Self {
+    pub fn from_ip(address: IpAddr) -> Self {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 
@@ -297,7 +297,7 @@ impl Rule {
 
     /// Matches packets with an address in `range`, which is of the table's family.
     fn address(self, end: End, range: IpNet) -> Self {
-        self.load_address(Family::of(range.addr()), end)
+        self.load_address(Family::from_ip(range.addr()), end)
             .masked(&octets(range.netmask()))
             .compare(&octets(range.network()))
     }
@@ -378,7 +378,7 @@ impl Rule {
     /// Hands the packet to the socket at this address; the rule ends here if there is none.
     pub fn tproxy(self, address: IpAddr, port: u16) -> Self {
         let registers = Attributes::default()
-            .number(1, Family::of(address).number().into())
+            .number(1, Family::from_ip(address).number().into())
             .number(2, REGISTER)
             .number(3, OTHER_REGISTER);
         self.load(REGISTER, &octets(address))

@@ -178,14 +178,14 @@ impl Rule {
     }
 
     /// Records a client and the time of its request: see [`Changes::timing_sets`].
-    pub fn note_question(self, asking: &str, times: &str) -> Self {
+    pub fn note_request(self, asking: &str, times: &str) -> Self {
         self.load_client(End::From)
             .change_set(asking, ADD)
             .note_time(times)
     }
 
     /// Records the time of the reply to a recorded request.
-    pub fn note_answer(self, asking: &str, times: &str) -> Self {
+    pub fn note_reply(self, asking: &str, times: &str) -> Self {
         let is_asking = Attributes::default().text(1, asking).number(2, CLIENT[0]);
         self.load_client(End::To)
             .with("lookup", is_asking)
@@ -230,7 +230,7 @@ impl Rule {
         const DESTINATION: u32 = 1;
         let registers = Attributes::default()
             .number(1, DESTINATION)
-            .number(2, Family::of(to.ip()).number().into())
+            .number(2, Family::from_ip(to.ip()).number().into())
             .number(3, REGISTER)
             .number(5, super::OTHER_REGISTER);
         self.load(REGISTER, &super::octets(to.ip()))
@@ -437,7 +437,7 @@ pub(crate) struct Span {
 /// Removes and returns the spans that rules have recorded in the set `times` of a table of the calling
 /// thread's namespace.
 pub(crate) fn take_spans(table: &str, times: &str) -> io::Result<Vec<Span>> {
-    let noted: Vec<_> = elements(table, times, |key, _| Timestamp::of(key))?;
+    let noted: Vec<_> = elements(table, times, |key, _| Timestamp::parse(key))?;
     if !noted.is_empty() {
         let set = Attributes::default().text(1, table).text(2, times);
         let emptied = message("empty nftables set", Family::V4, DELSETELEM, 0, set);
@@ -457,7 +457,7 @@ struct Timestamp {
 }
 
 impl Timestamp {
-    fn of(key: &[u8]) -> Option<Self> {
+    fn parse(key: &[u8]) -> Option<Self> {
         let (client, rest) = key.split_first_chunk()?;
         let (mark, rest) = rest.split_first_chunk()?;
         let (direction, time) = rest.split_first_chunk::<4>()?;
@@ -507,8 +507,8 @@ mod tests {
             let client = [10, 42, 3, client, 156, 64, 0, 0];
             let parts = [mark.to_ne_bytes(), [direction as u8, 0, 0, 0]].concat();
             let key = [&client[..], &parts, &at.to_ne_bytes()].concat();
-            assert_eq!(Timestamp::of(&key[..23]), None);
-            Timestamp::of(&key).unwrap()
+            assert_eq!(Timestamp::parse(&key[..23]), None);
+            Timestamp::parse(&key).unwrap()
         };
         let question = Direction::Original;
         let answer = Direction::Reply;

@@ -119,7 +119,7 @@ impl Tables {
                         Direction::Ingress => &pod.ingress,
                     };
                     let Some(list) = list else { continue };
-                    if Family::of(*address) != family {
+                    if Family::from_ip(*address) != family {
                         continue;
                     }
                     let known = self.find(family, direction, list);
@@ -183,7 +183,7 @@ impl Tables {
                 staged
                     .addresses
                     .iter()
-                    .any(|address| Family::of(*address) == family)
+                    .any(|address| Family::from_ip(*address) == family)
             };
             let (with, without): (Vec<Family>, _) = families
                 .iter()
@@ -314,7 +314,7 @@ impl Writer<'_> {
         for (group, allow) in (0..).zip(list) {
             for ranges in allow.others.as_deref().unwrap_or_default().chunks(RANGES_AT_ONCE) {
                 let mut ranges = Vec::from_iter(ranges.iter().map(|range| (range.first, range.last)));
-                ranges.retain(|(first, _)| Family::of(*first) == family);
+                ranges.retain(|(first, _)| Family::from_ip(*first) == family);
                 self.add(|changes| changes.group_ranges(name, group, ranges.into_iter()))
                     .await?;
             }

@@ -134,7 +134,7 @@ impl Allow {
         let is_other = self.others.as_ref().is_none_or(|ranges| {
             // The real address of a stranger is unknown here, and any range could have excepted it.
             if STRANGERS.contains(&other) {
-                return ranges.contains(&Family::of(other).everything().into());
+                return ranges.contains(&Family::from_ip(other).everything().into());
             }
             let after = ranges.partition_point(|range| range.first <= other);
             after > 0 && other <= ranges[after - 1].last

@@ -58,7 +58,7 @@ pub(super) fn dispatch(
     let mut input = Vec::new();
     for (address, direction, chain) in chains
         .iter()
-        .filter(|(address, ..)| Family::of(*address) == family)
+        .filter(|(address, ..)| Family::from_ip(*address) == family)
     {
         let own = IpNet::from(*address);
         let packets = match direction {
@@ -67,7 +67,10 @@ pub(super) fn dispatch(
         };
         pods.push(packets.jump(chain));
     }
-    for address in resolvers.iter().filter(|address| Family::of(**address) == family) {
+    for address in resolvers
+        .iter()
+        .filter(|address| Family::from_ip(**address) == family)
+    {
         // Queries are delivered here instead of forwarded. The node's own queries, and released SYNs, come by
         // loopback.
         let query = Rule::new().to(*address).not_in_by(LOOPBACK);
@@ -110,7 +113,7 @@ fn denying(config: &Config, family: Family, extras: Extras<'_>) -> Vec<Rule> {
         let local = config
             .pod_cidr
             .all()
-            .filter(|range| Family::of(range.addr()) == family);
+            .filter(|range| Family::from_ip(range.addr()) == family);
         rules.extend(local.map(|range| Rule::new().from(range).drop()));
         rules.push(Rule::new().protocol(libc::IPPROTO_UDP as u8).prohibit(family));
     }

@@ -19,7 +19,7 @@ use tokio::{
 };
 use tracing::{debug, warn};
 
-use super::{Handshake, Syn, Verdict};
+use super::{Handshake, Syn, SynAction};
 use crate::{Error, log::Log, nftables::Family};
 
 /// The limit on handshakes held at once, of which one source address may have a quarter. Their dials draw on
@@ -74,7 +74,7 @@ impl RawSockets {
 /// Connects to the real destination of a held SYN.
 pub(crate) trait Dial: Send + Sync + 'static {
     /// Returns the answer for the SYN. Dropping the future cancels the dial.
-    fn dial(&self, from: SocketAddr, to: SocketAddr) -> impl Future<Output = Verdict> + Send;
+    fn dial(&self, from: SocketAddr, to: SocketAddr) -> impl Future<Output = SynAction> + Send;
 }
 
 /// The state that all held handshakes of a namespace share.
@@ -146,11 +146,11 @@ impl<D: Dial> Answerer<D> {
     /// Dials for one handshake and answers it. Returns once nothing is kept for it.
     async fn answer(&self, syn: &Syn, retransmitted: &Notify) {
         let Handshake { from, to, .. } = syn.handshake;
-        let Some(raw) = self.raw.get(&Family::of(to.ip())) else {
+        let Some(raw) = self.raw.get(&Family::from_ip(to.ip())) else {
             return;
         };
         match while_client_waits(self.dialer.dial(from, to), retransmitted).await {
-            Verdict::Release(ticket) => {
+            SynAction::Release(ticket) => {
                 let packet = syn.packet();
                 send(&raw.release, &packet, to.ip());
                 let Some(ticket) = ticket else { return };
@@ -163,7 +163,7 @@ impl<D: Dial> Answerer<D> {
                     }
                 }
             }
-            Verdict::Refuse(error) => {
+            SynAction::Refuse(error) => {
                 debug!(%from, %to, %error, "refused a connection");
                 let packet = match error.kind() {
                     kind @ (io::ErrorKind::NetworkUnreachable | io::ErrorKind::HostUnreachable) => {
@@ -173,23 +173,23 @@ impl<D: Dial> Answerer<D> {
                 };
                 send(&raw.refuse, &packet, from.ip());
             }
-            Verdict::Ignore => {}
+            SynAction::Ignore => {}
         }
     }
 }
 
 /// Awaits `dial` for as long as the client retransmits its SYN. TCP at most doubles the interval, starting at
 /// one second, so the next gap is at most a second longer than the whole wait so far.
-async fn while_client_waits(dial: impl Future<Output = Verdict>, retransmitted: &Notify) -> Verdict {
+async fn while_client_waits(dial: impl Future<Output = SynAction>, retransmitted: &Notify) -> SynAction {
     let first = Instant::now();
     let mut deadline = first + RETRANSMIT_GRACE;
     let mut dial = pin!(dial);
     loop {
         tokio::select! {
             biased;
-            verdict = &mut dial => return verdict,
+            action = &mut dial => return action,
             () = retransmitted.notified() => deadline = Instant::now() + first.elapsed() + RETRANSMIT_GRACE,
-            () = sleep_until(deadline) => return Verdict::Ignore,
+            () = sleep_until(deadline) => return SynAction::Ignore,
         }
     }
 }
@@ -216,9 +216,9 @@ mod tests {
                     retransmitted.notify_one();
                 }
             };
-            let (verdict, ()) =
+            let (action, ()) =
                 tokio::join!(while_client_waits(std::future::pending(), &retransmitted), client);
-            assert!(matches!(verdict, Verdict::Ignore));
+            assert!(matches!(action, SynAction::Ignore));
             assert_eq!(start.elapsed().as_secs(), end);
         }
     }

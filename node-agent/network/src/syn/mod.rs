@@ -1,4 +1,4 @@
-//! The packets, nftables rules and verdicts of held SYNs, which `hold`, `egress` and `lan` share.
+//! The packets, nftables rules and actions of held SYNs, which `hold`, `egress` and `lan` share.
 
 mod answer;
 mod packet;
@@ -13,7 +13,7 @@ pub(crate) use packet::{Handshake, Syn};
 pub(crate) use rules::{ForwardTable, Groups, HOLD};
 
 /// The answer to a held SYN.
-pub(crate) enum Verdict {
+pub(crate) enum SynAction {
     /// Send it on; the ticket keeps the connection that was dialled for it.
     Release(Option<Ticket>),
     /// Fail connect(2) as this error of the destination did.
@@ -22,7 +22,7 @@ pub(crate) enum Verdict {
     Ignore,
 }
 
-impl From<Predial> for Verdict {
+impl From<Predial> for SynAction {
     fn from(predial: Predial) -> Self {
         match predial {
             Predial::Proceed(ticket) => Self::Release(ticket),

@@ -1,15 +1,15 @@
 //! Finds out when the translated connections of Services that may sleep have ended.
 //!
 //! Conntrack lists the open connections. The table `skiff-activity` records when the others ended, and exists
-//! while a front is watched:
+//! while a frontend is watched:
 //!
 //! ```text
 //! forward (after policies)   FIN or RST: mark of the connection ─map watched─► ends-A
 //! ends-A                     excluded client: accept     a refusal: drop     else: note the time for F in the set `ended`
 //! ```
-//! The fronts `F` of one address `A` share a chain.
+//! The frontends `F` of one address `A` share a chain.
 //!
-//! This table is independent of the turns, so it also sees connections that outlast their endpoints or an
+//! This table is independent of the slots, so it also sees connections that outlast their endpoints or an
 //! agent.
 
 use std::{
@@ -22,7 +22,7 @@ use std::{
 
 use ipnet::IpNet;
 use rustix::thread::{MembarrierCommand, membarrier};
-use skiff_netns_proxy::Front;
+use skiff_netns_proxy::Frontend;
 
 use super::{
     Translation, conntrack,
@@ -35,24 +35,24 @@ pub(super) const TABLE: &str = "skiff-activity";
 const WATCHED: &str = "watched";
 const ENDED: &str = "ended";
 
-/// The watched fronts.
+/// The watched frontends.
 #[derive(Clone, Default)]
-pub(super) struct WatchedFronts {
-    by_number: HashMap<u32, Front>,
+pub(super) struct WatchedFrontends {
+    by_number: HashMap<u32, Frontend>,
     by_address: HashMap<Ipv4Addr, WatchedAddress>,
 }
 
-/// The state that the watched fronts of one address share.
+/// The state that the watched frontends of one address share.
 #[derive(Clone, Default)]
 struct WatchedAddress {
-    /// The number of those fronts.
-    fronts: usize,
+    /// The number of those frontends.
+    frontends: usize,
     /// The clients whose connections do not count.
     excluded: Vec<IpNet>,
 }
 
-impl WatchedFronts {
-    pub fn front(&self, number: u32) -> Option<Front> {
+impl WatchedFrontends {
+    pub fn frontend(&self, number: u32) -> Option<Frontend> {
         self.by_number.get(&number).copied()
     }
 }
@@ -81,89 +81,96 @@ fn rules(excluded: &[IpNet]) -> Vec<Rule> {
         .flat_map(skip)
         .collect();
     // This rule drops refusals. `skiff-services` does that too, but misses one that is under way when the
-    // front loses its turns.
+    // frontend loses its slots.
     rules.push(reply().tcp_flags(RST, RST).connection_status(ASSURED, 0).drop());
     rules.push(Rule::new().note_connection_mark(ENDED));
     rules
 }
 
 impl Translation {
-    pub(super) async fn set_watched(&self, fronts: &[Front], excluded: Option<Vec<IpNet>>) -> io::Result<()> {
+    pub(super) async fn set_watched(
+        &self,
+        frontends: &[Frontend],
+        excluded: Option<Vec<IpNet>>,
+    ) -> io::Result<()> {
         let mut watched = self.watched.lock().await;
-        for fronts in fronts.chunk_by(|one, other| one.address.ip() == other.address.ip()) {
-            let address = *fronts[0].address.ip();
-            let fronts = fronts.iter().map(|front| (number(*front), *front)).collect();
+        for frontends in frontends.chunk_by(|one, other| one.address.ip() == other.address.ip()) {
+            let address = *frontends[0].address.ip();
+            let frontends = frontends
+                .iter()
+                .map(|frontend| (number(*frontend), *frontend))
+                .collect();
             match &excluded {
                 Some(excluded) => {
-                    self.start_watching(&mut watched, address, fronts, excluded)
+                    self.start_watching(&mut watched, address, frontends, excluded)
                         .await?
                 }
-                None => self.stop_watching(&mut watched, address, fronts).await?,
+                None => self.stop_watching(&mut watched, address, frontends).await?,
             }
         }
         Ok(())
     }
 
-    /// Watches fronts of one address, in one transaction.
+    /// Watches frontends of one address, in one transaction.
     async fn start_watching(
         &self,
-        watched: &mut WatchedFronts,
+        watched: &mut WatchedFrontends,
         address: Ipv4Addr,
-        mut fronts: HashMap<u32, Front>,
+        mut frontends: HashMap<u32, Frontend>,
         excluded: &[IpNet],
     ) -> io::Result<()> {
-        // After a hash collision the second front stays unknown, and so never idle.
-        fronts.retain(|number, _| !watched.by_number.contains_key(number));
+        // After a hash collision the second frontend stays unknown, and so never idle.
+        frontends.retain(|number, _| !watched.by_number.contains_key(number));
         let known = watched.by_address.get(&address);
-        if fronts.is_empty() && known.is_none_or(|known| known.excluded == excluded) {
+        if frontends.is_empty() && known.is_none_or(|known| known.excluded == excluded) {
             return Ok(());
         }
         let name = chain_name(address);
         let mut changes = if watched.by_number.is_empty() {
             new_table()
         } else {
-            Changes::of(TABLE)
+            Changes::ipv4(TABLE)
         };
         changes = match known {
             None => changes.chain(&Chain::regular(&name, rules(excluded))),
             Some(known) if known.excluded != excluded => changes.flush(&name).rules(&name, &rules(excluded)),
             Some(_) => changes,
         };
-        for number in fronts.keys() {
+        for number in frontends.keys() {
             changes = changes.put(WATCHED, Key::Mark(*number), &name);
         }
         let committed = self.node.run(|| changes.commit()).await?;
         committed.map_err(|refused| refused.source)?;
         let known = watched.by_address.entry(address).or_default();
-        known.fronts += fronts.len();
+        known.frontends += frontends.len();
         known.excluded = excluded.to_vec();
-        watched.by_number.extend(fronts);
+        watched.by_number.extend(frontends);
         Ok(())
     }
 
-    /// Stops watching fronts of one address, in one transaction.
+    /// Stops watching frontends of one address, in one transaction.
     async fn stop_watching(
         &self,
-        watched: &mut WatchedFronts,
+        watched: &mut WatchedFrontends,
         address: Ipv4Addr,
-        mut fronts: HashMap<u32, Front>,
+        mut frontends: HashMap<u32, Frontend>,
     ) -> io::Result<()> {
-        fronts.retain(|number, front| watched.by_number.get(number) == Some(front));
+        frontends.retain(|number, frontend| watched.by_number.get(number) == Some(frontend));
         let Some(known) = watched.by_address.get_mut(&address) else {
             return Ok(());
         };
-        if fronts.is_empty() {
+        if frontends.is_empty() {
             return Ok(());
         }
-        let mut changes = Changes::of(TABLE);
-        for key in fronts.keys().map(|number| Key::Mark(*number)) {
+        let mut changes = Changes::ipv4(TABLE);
+        for key in frontends.keys().map(|number| Key::Mark(*number)) {
             changes = changes.take(WATCHED, key).discard(ENDED, key);
         }
-        if known.fronts == fronts.len() {
+        if known.frontends == frontends.len() {
             changes = changes.remove_chain(&chain_name(address));
         }
-        // The whole table is removed with its last front.
-        let is_last = watched.by_number.len() == fronts.len();
+        // The whole table is removed with its last frontend.
+        let is_last = watched.by_number.len() == frontends.len();
         let commit = move || {
             if is_last {
                 nftables::remove(TABLE, Family::V4)
@@ -172,29 +179,29 @@ impl Translation {
             }
         };
         self.node.run(commit).await?.map_err(|refused| refused.source)?;
-        known.fronts -= fronts.len();
-        if known.fronts == 0 {
+        known.frontends -= frontends.len();
+        if known.frontends == 0 {
             watched.by_address.remove(&address);
         }
-        for number in fronts.keys() {
+        for number in frontends.keys() {
             watched.by_number.remove(number);
         }
         Ok(())
     }
 
-    pub(super) async fn idle_fronts(&self) -> io::Result<HashMap<Front, Duration>> {
-        let WatchedFronts {
+    pub(super) async fn idle_frontends(&self) -> io::Result<HashMap<Frontend, Duration>> {
+        let WatchedFrontends {
             by_number: mut idle,
             by_address,
         } = self.watched.lock().await.clone();
         let withdrawn: HashSet<u32> = {
-            let fronts = self.fronts.lock().await;
+            let frontends = self.frontends.lock().await;
             if self.is_earlier.load(Relaxed) {
                 return Ok(HashMap::new());
             }
             idle.keys()
                 .copied()
-                .filter(|number| !fronts.contains_key(number))
+                .filter(|number| !frontends.contains_key(number))
                 .collect()
         };
         if !withdrawn.is_empty() {
@@ -207,9 +214,9 @@ impl Translation {
             conntrack::forget(|entry| {
                 let excludes = |range: &IpNet| range.contains(&IpAddr::V4(entry.client));
                 if entry.is_alive()
-                    && idle
-                        .get(&entry.mark)
-                        .is_some_and(|front| !by_address[front.address.ip()].excluded.iter().any(excludes))
+                    && idle.get(&entry.mark).is_some_and(|frontend| {
+                        !by_address[frontend.address.ip()].excluded.iter().any(excludes)
+                    })
                 {
                     idle.remove(&entry.mark);
                 }
@@ -223,7 +230,7 @@ impl Translation {
             let age = |number| ages.get(&number).copied().unwrap_or(Duration::MAX);
             Ok(idle
                 .into_iter()
-                .map(|(number, front)| (front, age(number)))
+                .map(|(number, frontend)| (frontend, age(number)))
                 .collect())
         })
         .await

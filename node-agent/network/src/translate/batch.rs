@@ -1,5 +1,5 @@
-//! Changes the turns of many fronts in few transactions. The kernel checks the whole table in each one, so a
-//! transaction for each front would cost the square of their number.
+//! Changes the slots of many frontends in few transactions. The kernel checks the whole table in each one, so
+//! a transaction for each frontend would cost the square of their number.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -8,24 +8,24 @@ use std::{
     sync::atomic::Ordering::Relaxed,
 };
 
-use skiff_netns_proxy::{Front, Protocol, Turns};
+use skiff_netns_proxy::{Frontend, Protocol, RoundRobin};
 use tracing::{debug, warn};
 
 use super::{
-    Fronts, Translation, conntrack,
+    Frontends, Translation, conntrack,
     table::{self, TABLE, add_change, number, without},
 };
 use crate::nftables::Changes;
 
-/// The size at which a transaction takes no further front. An ordinary user may send 416 KiB by default.
+/// The size at which a transaction takes no further frontend. An ordinary user may send 416 KiB by default.
 const TRANSACTION_BYTES: usize = 128 << 10;
 
-/// The change of one front.
+/// The change of one frontend.
 struct Change {
     number: u32,
-    front: Front,
-    before: Turns,
-    after: Turns,
+    frontend: Frontend,
+    before: RoundRobin,
+    after: RoundRobin,
 }
 
 impl Change {
@@ -41,13 +41,13 @@ impl Change {
     }
 
     fn add_to(&self, transaction: Changes<'static>) -> Changes<'static> {
-        add_change(transaction, self.number, self.front, &self.before, &self.after)
+        add_change(transaction, self.number, self.frontend, &self.before, &self.after)
     }
 
     /// Applies the change alone, and returns the result of [`Self::read_given`].
     fn commit(&self) -> io::Result<u64> {
         let given = self.read_given()?;
-        self.add_to(Changes::of(TABLE)).commit().map_err(|refused| {
+        self.add_to(Changes::ipv4(TABLE)).commit().map_err(|refused| {
             debug!(what = refused.operation, "the kernel refused");
             refused.source
         })?;
@@ -61,7 +61,7 @@ fn commit_all(changes: &[Change]) -> Vec<io::Result<u64>> {
     let mut outcomes = Vec::new();
     while outcomes.len() < changes.len() {
         let left = &changes[outcomes.len()..];
-        let mut transaction = Changes::of(TABLE);
+        let mut transaction = Changes::ipv4(TABLE);
         let mut count = 0;
         while count < left.len() && transaction.size() < TRANSACTION_BYTES {
             transaction = left[count].add_to(transaction);
@@ -74,14 +74,14 @@ fn commit_all(changes: &[Change]) -> Vec<io::Result<u64>> {
         {
             outcomes.extend(given.into_iter().map(Ok));
         } else {
-            // A front that the kernel refuses must not keep the others from their turns.
+            // A frontend that the kernel refuses must not keep the others from their slots.
             outcomes.extend(batch.iter().map(Change::commit));
         }
     }
     // A UDP flow never ends by itself, so the flows to removed backends are deleted.
     let mut removed = HashSet::new();
     for (change, outcome) in changes.iter().zip(&outcomes) {
-        if change.front.protocol == Protocol::Udp && outcome.is_ok() {
+        if change.frontend.protocol == Protocol::Udp && outcome.is_ok() {
             let backends = change.removed_backends().into_iter();
             removed.extend(backends.map(|backend| (change.number, backend)));
         }
@@ -95,28 +95,34 @@ fn commit_all(changes: &[Change]) -> Vec<io::Result<u64>> {
 }
 
 impl Translation {
-    /// Gives each front its turns, in the kernel and in `fronts`. Returns the outcome for each.
-    pub(super) async fn change(&self, fronts: &mut Fronts, wanted: &[(Front, Turns)]) -> Vec<io::Result<()>> {
-        self.charge_denials(fronts);
+    /// Gives each frontend its slots, in the kernel and in `frontends`. Returns the outcome for each.
+    pub(super) async fn change(
+        &self,
+        frontends: &mut Frontends,
+        wanted: &[(Frontend, RoundRobin)],
+    ) -> Vec<io::Result<()>> {
+        self.charge_denials(frontends);
         let mut owners = HashMap::new();
         let mut changes = Vec::new();
-        for (front, after) in wanted {
-            let number = number(*front);
-            let known = fronts.get(&number);
+        for (frontend, after) in wanted {
+            let number = number(*frontend);
+            let known = frontends.get(&number);
             let owner = owners
                 .entry(number)
-                .or_insert(known.map_or(*front, |(owner, _)| *owner));
-            if owner == front {
+                .or_insert(known.map_or(*frontend, |(owner, _)| *owner));
+            if owner == frontend {
                 changes.push(Change {
                     number,
-                    front: *front,
-                    before: known.map(|(_, known)| known.turns.clone()).unwrap_or_default(),
+                    frontend: *frontend,
+                    before: known
+                        .map(|(_, known)| known.round_robin.clone())
+                        .unwrap_or_default(),
                     after: after.clone(),
                 });
             }
         }
         let committed = if self.is_earlier.load(Relaxed) {
-            // `complete` installs these fronts later, with all others.
+            // `complete` installs these frontends later, with all others.
             Ok(changes.iter().map(|_| Ok(0)).collect())
         } else {
             self.node.run(move || commit_all(&changes)).await
@@ -128,23 +134,23 @@ impl Translation {
                 return std::iter::repeat_with(failure).take(wanted.len()).collect();
             }
         };
-        let record = |(front, turns): &(Front, Turns)| {
-            let number = number(*front);
-            // Two fronts have the same hash, which happens for one in four billion pairs.
-            if owners[&number] != *front {
+        let record = |(frontend, round_robin): &(Frontend, RoundRobin)| {
+            let number = number(*frontend);
+            // Two frontends have the same hash, which happens for one in four billion pairs.
+            if owners[&number] != *frontend {
                 return Err(io::Error::other("another service has the same number"));
             }
             let given = committed.next().expect("each change has an outcome")?;
-            if turns.backends.is_empty() {
-                fronts.remove(&number);
+            if round_robin.backends.is_empty() {
+                frontends.remove(&number);
                 return Ok(());
             }
-            let (_, known) = fronts.entry(number).or_insert((*front, Default::default()));
-            known.turns = turns.clone();
+            let (_, known) = frontends.entry(number).or_insert((*frontend, Default::default()));
+            known.round_robin = round_robin.clone();
             known.earlier += given;
             known
                 .denied_by_backend
-                .retain(|backend, _| turns.backends.contains(backend));
+                .retain(|backend, _| round_robin.backends.contains(backend));
             Ok(())
         };
         wanted.iter().map(record).collect()

@@ -7,7 +7,7 @@ use std::{
 };
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
-use skiff_netns_proxy::Front;
+use skiff_netns_proxy::Frontend;
 
 use super::table::protocol_number;
 use crate::{
@@ -33,7 +33,7 @@ const TCP_CLOSE: u8 = 8;
 
 /// A connection to a service.
 pub(super) struct Entry {
-    /// Its mark: the number of the front.
+    /// Its mark: the number of the frontend.
     pub mark: u32,
     /// The backend that the connection was translated to.
     pub backend: SocketAddrV4,
@@ -59,7 +59,7 @@ impl Entry {
         self.tcp_state == Some(TCP_CLOSE)
     }
 
-    fn of(reply: &Reply) -> Option<Self> {
+    fn parse(reply: &Reply) -> Option<Self> {
         let attributes = reply.body.get(4..)?;
         let mark = number(attribute(attributes, MARK)?)?;
         let reply = attribute(attributes, TUPLE_REPLY)?;
@@ -84,7 +84,7 @@ impl Entry {
 fn each(netlink: &mut Netlink, mut each: impl FnMut(Entry)) -> io::Result<()> {
     let list = request("list conntrack entries", GET, NLM_F_DUMP, &Attributes::default());
     netlink.query_each(&list, |reply| {
-        if let Some(entry) = Entry::of(&reply).filter(|entry| entry.mark > kept_clients::MARK) {
+        if let Some(entry) = Entry::parse(&reply).filter(|entry| entry.mark > kept_clients::MARK) {
             each(entry);
         }
     })
@@ -114,15 +114,15 @@ pub(super) fn forget(mut unwanted: impl FnMut(&Entry) -> bool) -> io::Result<()>
     execute_all(&mut netlink, &requests)
 }
 
-/// Deletes the connection of a client to a front.
-pub(super) fn forget_one(front: Front, client: SocketAddrV4) -> io::Result<()> {
+/// Deletes the connection of a client to a frontend.
+pub(super) fn forget_one(frontend: Frontend, client: SocketAddrV4) -> io::Result<()> {
     let ip = Attributes::default()
         .bytes(1, &client.ip().octets())
-        .bytes(2, &front.address.ip().octets());
+        .bytes(2, &frontend.address.ip().octets());
     let transport = Attributes::default()
-        .bytes(1, &[protocol_number(front.protocol)])
+        .bytes(1, &[protocol_number(frontend.protocol)])
         .bytes(2, &client.port().to_be_bytes())
-        .bytes(3, &front.address.port().to_be_bytes());
+        .bytes(3, &frontend.address.port().to_be_bytes());
     let original = Attributes::default().nest(1, ip).nest(2, transport);
     let mut netlink = Netlink::netfilter()?;
     execute_all(&mut netlink, &[forget_request(original)])

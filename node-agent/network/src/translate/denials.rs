@@ -13,7 +13,7 @@ use crate::{
     policy,
 };
 
-/// The denials that no front has been charged with yet. Cheap to clone.
+/// The denials that no frontend has been charged with yet. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Denials(Arc<Mutex<DenialCounts>>);
 

@@ -2,11 +2,11 @@
 //! for UDP of any node, in a round robin that the proxy configures ([`skiff_netns_proxy::Translator`]). No
 //! packet of such a connection passes through this process.
 //!
-//! A *front* is the protocol, address and port that clients connect to. A *turn* is one slot in a front's
-//! round robin, which belongs to a backend or to the proxy.
+//! A *frontend* is the protocol, address and port that clients connect to. Each slot of its round robin
+//! belongs to a backend or to the proxy.
 //!
-//! The table, for one front `F` (a 32-bit number, also the mark of its connections) with two backends and one
-//! turn for the proxy:
+//! The table, for one frontend `F` (a 32-bit number, also the mark of its connections) with two backends and
+//! one slot for the proxy:
 //!
 //! ```text
 //! prerouting (dstnat)   from pods: protocol . address . port  ─map fronts─►  turns-F
@@ -18,9 +18,9 @@
 //! ```
 //!
 //! A backend that refuses a connection answers with a reset. Unless it is the only backend, the reset does
-//! not reach the client: it is logged, the proxy takes the backend's turns away, and the connection is
+//! not reach the client: it is logged, the proxy takes the backend's slots away, and the connection is
 //! restarted (`packet`). A connection that got no answer for a second is restarted too. The table outlives
-//! the agent: connections continue, and new ones use the last turns until the next agent knows all services
+//! the agent: connections continue, and new ones use the last slots until the next agent knows all services
 //! ([`Translation::complete`]).
 
 mod activity;
@@ -43,7 +43,9 @@ use std::{
 
 use async_trait::async_trait;
 use ipnet::{IpNet, Ipv4Net};
-use skiff_netns_proxy::{Counts, Failure, FailureKind, Front, Protocol, Translator, Turns, netns::Namespace};
+use skiff_netns_proxy::{
+    Counts, Failure, FailureKind, Frontend, Protocol, RoundRobin, Translator, netns::Namespace,
+};
 use socket2::{Domain, Socket, Type};
 use tokio::sync::Mutex;
 use tracing::{debug, warn};
@@ -65,19 +67,19 @@ use table::{ChainCounters, TCP_HEADERS, UDP_HEADERS, group};
 /// quotes.
 const HEADERS: u32 = 192;
 
-/// A front that is translated.
+/// A frontend that is translated.
 #[derive(Clone, Default)]
-struct FrontState {
-    turns: Turns,
-    /// Connections of backends that have no turns any more.
+struct FrontendState {
+    round_robin: RoundRobin,
+    /// Connections of backends that have no slots any more.
     earlier: u64,
-    /// The connections that policies denied, in total and for each backend that has turns.
+    /// The connections that policies denied, in total and for each backend that has slots.
     denied: u64,
     denied_by_backend: HashMap<SocketAddrV4, u64>,
 }
 
 /// Fronts by their numbers.
-type Fronts = BTreeMap<u32, (Front, FrontState)>;
+type Frontends = BTreeMap<u32, (Frontend, FrontendState)>;
 
 /// Has the kernel of the node namespace translate service addresses.
 pub struct Translation {
@@ -93,13 +95,13 @@ pub struct Translation {
     log: parking_lot::Mutex<Option<Arc<Log>>>,
     /// The pod namespaces, from which connections are restarted.
     clients: Pods,
-    fronts: Mutex<Fronts>,
-    /// Whether the table is an earlier agent's, to be replaced by `fronts`. Changes only while `fronts` is
-    /// locked.
+    frontends: Mutex<Frontends>,
+    /// Whether the table is an earlier agent's, to be replaced by `frontends`. Changes only while `frontends`
+    /// is locked.
     is_earlier: AtomicBool,
     /// Is held while connect times are read, so that no two callers get the same ones.
     times: Mutex<()>,
-    watched: Mutex<activity::WatchedFronts>,
+    watched: Mutex<activity::WatchedFrontends>,
 }
 
 impl Translation {
@@ -138,7 +140,7 @@ impl Translation {
                 log.watched().map_err(Error::during("watch logged packets"))?,
             ))),
             clients,
-            fronts: Mutex::default(),
+            frontends: Mutex::default(),
             is_earlier: AtomicBool::new(is_earlier),
             times: Mutex::default(),
             watched: Mutex::default(),
@@ -150,14 +152,14 @@ impl Translation {
         self.denials.clone()
     }
 
-    /// Charges the fronts with the denials that have been collected.
-    fn charge_denials(&self, fronts: &mut Fronts) {
+    /// Charges the frontends with the denials that have been collected.
+    fn charge_denials(&self, frontends: &mut Frontends) {
         for ((number, backend), count) in self.denials.take() {
-            let Some((_, translated)) = fronts.get_mut(&number) else {
+            let Some((_, translated)) = frontends.get_mut(&number) else {
                 continue;
             };
             translated.denied += count;
-            if translated.turns.backends.contains(&backend) {
+            if translated.round_robin.backends.contains(&backend) {
                 *translated.denied_by_backend.entry(backend).or_default() += count;
             }
         }
@@ -170,24 +172,32 @@ impl Translation {
 
     /// Replaces an earlier agent's translations. Call it once all services are set, with their listeners.
     pub async fn complete(&self) {
-        let mut fronts = self.fronts.lock().await;
+        let mut frontends = self.frontends.lock().await;
         if !self.is_earlier.swap(false, Relaxed) {
             return;
         }
-        let all = std::mem::take(&mut *fronts);
+        let all = std::mem::take(&mut *frontends);
         let pods = self.pods;
         let emptied = self.in_node(move || set_up(pods).map_err(|refused| refused.source));
         let mut outcome = emptied.await;
         // The proxy forwards each Service until its translation is installed.
-        let changes = all.into_values().map(|(front, known)| (front, known.turns));
-        for changed in self.change(&mut fronts, &Vec::from_iter(changes)).await {
+        let changes = all
+            .into_values()
+            .map(|(frontend, known)| (frontend, known.round_robin));
+        for changed in self.change(&mut frontends, &Vec::from_iter(changes)).await {
             outcome = outcome.and(changed);
         }
         // A UDP flow never ends by itself, so it must not stay pinned to a backend that is no longer
         // translated to.
-        let kept: HashSet<_> = fronts
+        let kept: HashSet<_> = frontends
             .iter()
-            .flat_map(|(number, (_, known))| known.turns.backends.iter().map(|backend| (*number, *backend)))
+            .flat_map(|(number, (_, known))| {
+                known
+                    .round_robin
+                    .backends
+                    .iter()
+                    .map(|backend| (*number, *backend))
+            })
             .collect();
         let is_stale =
             move |flow: &conntrack::Entry| flow.is_udp && !kept.contains(&(flow.mark, flow.backend));
@@ -207,7 +217,7 @@ impl Translation {
     /// Derives the failure from a logged packet, if it shows one.
     async fn parse_failure(&self, seen: LoggedPacket) -> Option<Failure> {
         let packet::Ends { client, backend } = packet::ends(&seen.bytes)?;
-        let (trouble, waits) = match seen.group {
+        let (kind, waits) = match seen.group {
             group::SWALLOWED => (FailureKind::Refused, true),
             group::REFUSED if packet::is_denial(&seen.bytes, backend) => (FailureKind::Denied, false),
             group::REFUSED => (FailureKind::Refused, false),
@@ -216,28 +226,33 @@ impl Translation {
             group::SILENT => (FailureKind::Silent, true),
             _ => (FailureKind::Reset, false),
         };
-        let translated = self.fronts.lock().await.get(&seen.mark).map(|(front, _)| *front);
-        let front = match translated {
-            Some(front) => front,
-            // An earlier refusal has taken the front's last turn, so only the watched fronts can still have
-            // it.
-            None => self.watched.lock().await.front(seen.mark)?,
+        let translated = self
+            .frontends
+            .lock()
+            .await
+            .get(&seen.mark)
+            .map(|(frontend, _)| *frontend);
+        let frontend = match translated {
+            Some(frontend) => frontend,
+            // An earlier refusal has taken the frontend's last slot, so only the watched frontends can still
+            // have it.
+            None => self.watched.lock().await.frontend(seen.mark)?,
         };
-        if front.protocol == Protocol::Udp {
+        if frontend.protocol == Protocol::Udp {
             // The client got the error, and its next packet must reach another backend.
-            self.forget(front, client).await;
+            self.forget(frontend, client).await;
         }
         Some(Failure {
-            front,
+            frontend,
             backend,
-            trouble,
+            kind,
             waits,
             packet: seen.bytes,
         })
     }
 
-    async fn forget(&self, front: Front, client: SocketAddrV4) {
-        let forgotten = self.in_node(move || conntrack::forget_one(front, client));
+    async fn forget(&self, frontend: Frontend, client: SocketAddrV4) {
+        let forgotten = self.in_node(move || conntrack::forget_one(frontend, client));
         if let Err(error) = forgotten.await {
             debug!(%error, "delete a conntrack entry");
         }
@@ -269,16 +284,16 @@ impl Translator for Translation {
         }
     }
 
-    async fn set(&self, changes: &[(Front, Turns)]) -> Vec<io::Result<()>> {
-        self.change(&mut *self.fronts.lock().await, changes).await
+    async fn set(&self, changes: &[(Frontend, RoundRobin)]) -> Vec<io::Result<()>> {
+        self.change(&mut *self.frontends.lock().await, changes).await
     }
 
-    async fn watch(&self, fronts: &[Front], excluded: Option<Vec<IpNet>>) -> io::Result<()> {
-        self.set_watched(fronts, excluded).await
+    async fn watch(&self, frontends: &[Frontend], excluded: Option<Vec<IpNet>>) -> io::Result<()> {
+        self.set_watched(frontends, excluded).await
     }
 
-    async fn idle_times(&self) -> io::Result<HashMap<Front, Duration>> {
-        self.idle_fronts().await
+    async fn idle_times(&self) -> io::Result<HashMap<Frontend, Duration>> {
+        self.idle_frontends().await
     }
 
     async fn failure(&self) -> io::Result<Failure> {
@@ -290,17 +305,17 @@ impl Translator for Translation {
         }
     }
 
-    async fn again(&self, failure: Failure) {
+    async fn retry(&self, failure: Failure) {
         let Some(packet::Ends { client, .. }) = packet::ends(&failure.packet) else {
             return;
         };
-        let front = failure.front;
-        let first = match failure.trouble {
+        let frontend = failure.frontend;
+        let first = match failure.kind {
             FailureKind::Silent => {
-                self.forget(front, client).await;
-                packet::redirected(&failure.packet, front.address)
+                self.forget(frontend, client).await;
+                packet::redirected(&failure.packet, frontend.address)
             }
-            FailureKind::Refused | FailureKind::Reset => packet::first(&failure.packet, front.address),
+            FailureKind::Refused | FailureKind::Reset => packet::first(&failure.packet, frontend.address),
             FailureKind::Denied => None,
         };
         // From the client's own namespace, as its first packet came.
@@ -312,25 +327,25 @@ impl Translator for Translation {
         let (Some(first), Some(pod)) = (first, pod) else {
             return;
         };
-        let sent = pod.run(move || send(&first, front.address)).await;
+        let sent = pod.run(move || send(&first, frontend.address)).await;
         if let Err(error) = sent.and_then(|sent| sent) {
             // The client will retransmit.
             debug!(%error, "failed to resend the first packet of a connection");
         }
     }
 
-    async fn connect_times(&self) -> io::Result<Vec<(Front, Duration)>> {
+    async fn connect_times(&self) -> io::Result<Vec<(Frontend, Duration)>> {
         let taken = self.times.lock().await;
         let times = self.in_node(table::connect_times).await?;
         drop(taken);
-        let fronts = self.fronts.lock().await;
-        let of_fronts = times
+        let frontends = self.frontends.lock().await;
+        let of_frontends = times
             .into_iter()
-            .filter_map(|(number, time)| Some((fronts.get(&number)?.0, time)));
-        Ok(of_fronts.collect())
+            .filter_map(|(number, time)| Some((frontends.get(&number)?.0, time)));
+        Ok(of_frontends.collect())
     }
 
-    async fn counts(&self) -> io::Result<HashMap<Front, Counts>> {
+    async fn counts(&self) -> io::Result<HashMap<Frontend, Counts>> {
         let denials = self.denials();
         let read = self.in_node(move || {
             // Denials are read first, so that each of them is among the connections.
@@ -338,17 +353,17 @@ impl Translator for Translation {
             Ok((ChainCounters::read()?, conntrack::open()?))
         });
         let (counted, entries) = read.await?;
-        let mut counts: HashMap<Front, Counts> = HashMap::new();
-        let mut fronts = self.fronts.lock().await;
-        self.charge_denials(&mut fronts);
-        for (number, (front, translated)) in fronts.iter() {
-            let headers = match front.protocol {
+        let mut counts: HashMap<Frontend, Counts> = HashMap::new();
+        let mut frontends = self.frontends.lock().await;
+        self.charge_denials(&mut frontends);
+        for (number, (frontend, translated)) in frontends.iter() {
+            let headers = match frontend.protocol {
                 Protocol::Tcp => TCP_HEADERS,
                 Protocol::Udp => UDP_HEADERS,
             };
             let [received, sent] = counted.data(*number, headers);
             let given: HashMap<_, _> = translated
-                .turns
+                .round_robin
                 .backends
                 .iter()
                 .map(|backend| (*backend, counted.connections(*number, *backend)))
@@ -363,11 +378,11 @@ impl Translator for Translation {
                 denied: translated.denied_by_backend.clone(),
                 in_flight: HashMap::new(),
             };
-            counts.insert(*front, entry);
+            counts.insert(*frontend, entry);
         }
         for entry in entries {
-            let front = fronts.get(&entry.mark).map(|(front, _)| front);
-            if let Some(counts) = front.and_then(|front| counts.get_mut(front)) {
+            let frontend = frontends.get(&entry.mark).map(|(frontend, _)| frontend);
+            if let Some(counts) = frontend.and_then(|frontend| counts.get_mut(frontend)) {
                 *counts.in_flight.entry(entry.backend).or_default() += 1;
             }
         }

@@ -89,9 +89,9 @@ fn initial_sequence(packet: &[u8]) -> Option<u32> {
     }
 }
 
-/// Rebuilds the SYN of a refused TCP connection, addressed to `front`. The client's options are lost: it has
-/// only an MSS that suits all paths, so such a connection lacks window scaling and timestamps.
-pub(super) fn first(refusal: &[u8], front: SocketAddrV4) -> Option<Vec<u8>> {
+/// Rebuilds the SYN of a refused TCP connection, addressed to `frontend`. The client's options are lost: it
+/// has only an MSS that suits all paths, so such a connection lacks window scaling and timestamps.
+pub(super) fn first(refusal: &[u8], frontend: SocketAddrV4) -> Option<Vec<u8>> {
     const HEADERS: usize = 20 + 24;
     const SEGMENT_BYTES: u16 = 1360;
     const WINDOW_BYTES: u16 = 64_000;
@@ -111,18 +111,18 @@ pub(super) fn first(refusal: &[u8], front: SocketAddrV4) -> Option<Vec<u8>> {
     packet[34..36].copy_from_slice(&WINDOW_BYTES.to_be_bytes());
     packet[40..42].copy_from_slice(&[2, 4]);
     packet[42..44].copy_from_slice(&SEGMENT_BYTES.to_be_bytes());
-    redirected(&packet, front)
+    redirected(&packet, frontend)
 }
 
-/// Readdresses a TCP packet to `front`.
-pub(super) fn redirected(packet: &[u8], front: SocketAddrV4) -> Option<Vec<u8>> {
+/// Readdresses a TCP packet to `frontend`.
+pub(super) fn redirected(packet: &[u8], frontend: SocketAddrV4) -> Option<Vec<u8>> {
     let header = ip_header(packet)?;
     let total = usize::from(u16::from_be_bytes([packet[2], packet[3]]));
     // The packet must be complete. The log copies only headers, which is all that this packet has.
     let mut packet = packet.get(..total)?.to_vec();
     packet.get(header..header + 20)?;
-    packet[16..20].copy_from_slice(&front.ip().octets());
-    packet[header + 2..header + 4].copy_from_slice(&front.port().to_be_bytes());
+    packet[16..20].copy_from_slice(&frontend.ip().octets());
+    packet[header + 2..header + 4].copy_from_slice(&frontend.port().to_be_bytes());
     packet[header + 16..header + 18].fill(0);
     let start = pseudo_sum(&packet, TCP, total - header);
     let value = !fold(sum(start, &packet[header..]));
@@ -159,7 +159,7 @@ mod tests {
     }
 
     /// Whether the packet's TCP checksum is right.
-    fn is_sound(packet: &[u8]) -> bool {
+    fn is_healthy(packet: &[u8]) -> bool {
         let start = pseudo_sum(packet, TCP, packet.len() - 20);
         fold(sum(start, &packet[20..])) == 0xffff
     }
@@ -168,28 +168,28 @@ mod tests {
     fn a_refused_connection_begins_anew_with_the_clients_own_number() {
         let refusal = tcp(BACKEND, CLIENT, 0, 1001, RST | ACK);
         assert_eq!(ends(&refusal), Some(both()));
-        let front = "10.43.0.10:80".parse().unwrap();
-        let packet = first(&refusal, front).unwrap();
+        let frontend = "10.43.0.10:80".parse().unwrap();
+        let packet = first(&refusal, frontend).unwrap();
         let (protocol, from, to, rest) = parse(&packet).unwrap();
-        assert_eq!((protocol, from, to), (TCP, both().client, front));
+        assert_eq!((protocol, from, to), (TCP, both().client, frontend));
         assert_eq!(rest[4..8], 1000_u32.to_be_bytes());
         assert_eq!(rest[13], SYN);
-        assert!(is_sound(&packet));
+        assert!(is_healthy(&packet));
     }
 
     #[test]
-    fn an_unanswered_packet_goes_on_as_it_is_to_the_front() {
+    fn an_unanswered_packet_goes_on_as_it_is_to_the_frontend() {
         let unanswered = tcp(CLIENT, BACKEND, 77, 0, SYN);
         assert_eq!(ends(&unanswered), Some(both()));
-        let front = "10.43.0.10:80".parse().unwrap();
-        let packet = redirected(&unanswered, front).unwrap();
+        let frontend = "10.43.0.10:80".parse().unwrap();
+        let packet = redirected(&unanswered, frontend).unwrap();
         let (_, from, to, rest) = parse(&packet).unwrap();
         assert_eq!(
             (from, to, &rest[4..8]),
-            (both().client, front, &77_u32.to_be_bytes()[..])
+            (both().client, frontend, &77_u32.to_be_bytes()[..])
         );
-        assert!(is_sound(&packet));
-        assert_eq!(redirected(&unanswered[..39], front), None, "not all of it");
+        assert!(is_healthy(&packet));
+        assert_eq!(redirected(&unanswered[..39], frontend), None, "not all of it");
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::{
 };
 
 use ipnet::Ipv4Net;
-use skiff_netns_proxy::{Front, Protocol, Turns};
+use skiff_netns_proxy::{Frontend, Protocol, RoundRobin};
 
 use super::packet::{ACK, FIN, RST, SYN};
 use crate::{
@@ -19,8 +19,8 @@ use crate::{
 /// Name of the nftables table in the node namespace.
 pub(super) const TABLE: &str = "skiff-services";
 
-/// The map from protocol, address and port to turns, and the one from connections to their counts.
-const FRONTS: &str = "fronts";
+/// The map from protocol, address and port to slots, and the one from connections to their counts.
+const FRONTENDS: &str = "fronts";
 const CONNECTIONS: &str = "connections";
 
 /// The sets for connect times: the timed clients, and the times of their requests and replies.
@@ -43,7 +43,7 @@ pub(super) mod group {
     pub const ALL: [u16; 4] = [SWALLOWED, REFUSED, SILENT, RESETS];
 }
 
-/// A placeholder address, for key types and the trial front.
+/// A placeholder address, for key types and the trial frontend.
 const NOWHERE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
 
 /// Average bytes of answers without any data: a handshake's 60, a reset's 40 or 52, acknowledgements of 52
@@ -54,21 +54,21 @@ const NO_DATA: u64 = 56;
 pub(super) const TCP_HEADERS: u16 = 52;
 pub(super) const UDP_HEADERS: u16 = 28;
 
-/// The limit on new UDP flows per second from one client to one front, so that a flood from a pod leaves room
-/// for others. A flow that is answered once, like a DNS query, stays for 30 s, so these take 60 000 of the
-/// 262 144 conntrack entries. The limit is on the rate because, to count flows, the kernel would walk all of
-/// a client's flows for each new one.
+/// The limit on new UDP flows per second from one client to one frontend, so that a flood from a pod leaves
+/// room for others. A flow that is answered once, like a DNS query, stays for 30 s, so these take 60 000 of
+/// the 262 144 conntrack entries. The limit is on the rate because, to count flows, the kernel would walk all
+/// of a client's flows for each new one.
 const MAX_NEW_FLOWS: u32 = 2000;
 
 /// The limit on resets examined per second, each of which costs a query to the kernel.
 const MAX_RESETS: u32 = 20;
 
-/// Returns the number of a front, which is its FNV-1a hash. It must be the same in every run, since
+/// Returns the number of a frontend, which is its FNV-1a hash. It must be the same in every run, since
 /// connections outlive the agent.
-pub(super) fn number(front: Front) -> u32 {
-    let protocol = protocol_number(front.protocol);
-    let port = front.address.port().to_be_bytes();
-    let bytes = [&front.address.ip().octets()[..], &port, &[protocol]].concat();
+pub(super) fn number(frontend: Frontend) -> u32 {
+    let protocol = protocol_number(frontend.protocol);
+    let port = frontend.address.port().to_be_bytes();
+    let bytes = [&frontend.address.ip().octets()[..], &port, &[protocol]].concat();
     // The lower marks are those of connections that are not translated.
     crate::stable_hash(&bytes).max(kept_clients::MARK + 1)
 }
@@ -86,7 +86,7 @@ pub(super) fn without(all: &[SocketAddrV4], those: &[SocketAddrV4]) -> Vec<Socke
     all.difference(&those).copied().collect()
 }
 
-fn turns_chain(number: u32) -> String {
+fn round_robin_chain(number: u32) -> String {
     format!("turns-{number:08x}")
 }
 
@@ -110,7 +110,7 @@ fn count_chain(number: u32) -> String {
     format!("count-{number:08x}")
 }
 
-/// Creates the table without any front, and tunes connection tracking.
+/// Creates the table without any frontend, and tunes connection tracking.
 pub(crate) fn set_up(pods: Ipv4Net) -> Result<(), Error> {
     let made = make_table(pods)
         .and_then(|()| try_out())
@@ -125,7 +125,7 @@ pub(crate) fn set_up(pods: Ipv4Net) -> Result<(), Error> {
 
 fn make_table(pods: Ipv4Net) -> Result<(), Error> {
     Changes::recreate(TABLE)
-        .map(FRONTS, Key::Destination(0, NOWHERE))
+        .map(FRONTENDS, Key::Destination(0, NOWHERE))
         .map(CONNECTIONS, Key::Mark(0))
         .timing_sets(ASKING, TIMES)
         .chain(&Chain::at(
@@ -134,7 +134,7 @@ fn make_table(pods: Ipv4Net) -> Result<(), Error> {
             vec![
                 // A packet that is not a SYN belongs to a proxied connection, and must not be translated.
                 Rule::new().other_tcp_flags(SYN | ACK | RST | FIN, SYN).accept(),
-                Rule::new().from(pods.trunc()).by_destination(FRONTS),
+                Rule::new().from(pods.trunc()).by_destination(FRONTENDS),
             ],
         ))
         .chain(&Chain::at(
@@ -150,28 +150,29 @@ fn make_table(pods: Ipv4Net) -> Result<(), Error> {
         .commit()
 }
 
-/// Adds and removes a dummy front, to check that the kernel supports fronts and the policies about them.
+/// Adds and removes a dummy frontend, to check that the kernel supports frontends and the policies about
+/// them.
 fn try_out() -> Result<(), Error> {
-    let turns = Turns {
+    let round_robin = RoundRobin {
         backends: vec![NOWHERE],
         others: 1,
         is_alone: false,
     };
-    let none = Turns::default();
+    let none = RoundRobin::default();
     let refused = Chain::regular(
         "refused",
         vec![Rule::new().protocol(libc::IPPROTO_TCP as u8).reset()],
     );
     for protocol in [Protocol::Tcp, Protocol::Udp] {
-        let front = Front {
+        let frontend = Frontend {
             protocol,
             address: NOWHERE,
         };
-        let number = number(front);
-        add_change(Changes::of(TABLE), number, front, &none, &turns)
+        let number = number(frontend);
+        add_change(Changes::ipv4(TABLE), number, frontend, &none, &round_robin)
             .chain(&refused)
             .commit()?;
-        add_change(Changes::of(TABLE), number, front, &turns, &none)
+        add_change(Changes::ipv4(TABLE), number, frontend, &round_robin, &none)
             .remove_chain(&refused.name)
             .commit()?;
     }
@@ -205,10 +206,10 @@ fn first_packets(is_alone: bool) -> Vec<Rule> {
     let question = Rule::new()
         .tcp_flags(SYN | ACK, SYN)
         .at_most_per_second(TIMED)
-        .note_question(ASKING, TIMES);
+        .note_request(ASKING, TIMES);
     let answer = Rule::new()
         .tcp_flags(SYN | ACK, SYN | ACK)
-        .note_answer(ASKING, TIMES);
+        .note_reply(ASKING, TIMES);
     let mut rules = if is_alone {
         vec![refusal.log(group::REFUSED)]
     } else {
@@ -218,22 +219,26 @@ fn first_packets(is_alone: bool) -> Vec<Rule> {
     rules
 }
 
-/// Adds the changes that take a front from `before` to `after`.
+/// Adds the changes that take a frontend from `before` to `after`.
 pub(super) fn add_change(
     mut changes: Changes<'static>,
     number: u32,
-    front: Front,
-    before: &Turns,
-    after: &Turns,
+    frontend: Frontend,
+    before: &RoundRobin,
+    after: &RoundRobin,
 ) -> Changes<'static> {
-    let [turns, first, counts] = [turns_chain(number), first_chain(number), count_chain(number)];
-    let protocol = protocol_number(front.protocol);
-    let destination = Key::Destination(protocol, front.address);
+    let [round_robin, first, counts] = [
+        round_robin_chain(number),
+        first_chain(number),
+        count_chain(number),
+    ];
+    let protocol = protocol_number(frontend.protocol);
+    let destination = Key::Destination(protocol, frontend.address);
     for backend in without(&after.backends, &before.backends) {
         changes = changes.chain(&to_backend(number, protocol, backend));
     }
-    let limit = (front.protocol == Protocol::Udp).then(|| (flow_set(number), flood_chain(number)));
-    let turn_rules = || in_turns(number, after, limit.as_ref());
+    let limit = (frontend.protocol == Protocol::Udp).then(|| (flow_set(number), flood_chain(number)));
+    let slot_rules = || round_robin_rules(number, after, limit.as_ref());
     match (before.backends.is_empty(), after.backends.is_empty()) {
         (true, true) => return changes,
         (true, false) => {
@@ -242,14 +247,14 @@ pub(super) fn add_change(
                 changes = changes.counting_set(flows).chain(&Chain::regular(flood, lost));
             }
             changes = changes
-                .chain(&Chain::regular(&turns, turn_rules()))
+                .chain(&Chain::regular(&round_robin, slot_rules()))
                 .chain(&Chain::regular(&first, first_packets(after.is_alone)))
                 .chain(&Chain::regular(&counts, counted(number)))
                 .put(CONNECTIONS, Key::Mark(number), &counts)
-                .put(FRONTS, destination, &turns);
+                .put(FRONTENDS, destination, &round_robin);
         }
         (false, false) => {
-            changes = changes.flush(&turns).rules(&turns, &turn_rules());
+            changes = changes.flush(&round_robin).rules(&round_robin, &slot_rules());
             if before.is_alone != after.is_alone {
                 changes = changes
                     .flush(&first)
@@ -258,9 +263,9 @@ pub(super) fn add_change(
         }
         (false, true) => {
             changes = changes
-                .take(FRONTS, destination)
+                .take(FRONTENDS, destination)
                 .take(CONNECTIONS, Key::Mark(number))
-                .remove_chain(&turns)
+                .remove_chain(&round_robin)
                 .remove_chain(&counts)
                 .remove_chain(&first);
             if let Some((flows, flood)) = &limit {
@@ -274,11 +279,11 @@ pub(super) fn add_change(
     changes
 }
 
-/// Returns the rules that give every backend its turn. The remaining turns stay untranslated. `limit` names
+/// Returns the rules that give every backend its slot. The remaining slots stay untranslated. `limit` names
 /// the set that counts a client's new flows, and the chain for flows over the limit.
-fn in_turns(number: u32, turns: &Turns, limit: Option<&(String, String)>) -> Vec<Rule> {
-    let all = turns.others + turns.backends.len() as u32;
-    let turn = |(before, backend): (u32, &SocketAddrV4)| {
+fn round_robin_rules(number: u32, round_robin: &RoundRobin, limit: Option<&(String, String)>) -> Vec<Rule> {
+    let all = round_robin.others + round_robin.backends.len() as u32;
+    let slot = |(before, backend): (u32, &SocketAddrV4)| {
         let rule = match all - before {
             1 => Rule::new(),
             left => Rule::new().first_of(left),
@@ -290,7 +295,7 @@ fn in_turns(number: u32, turns: &Turns, limit: Option<&(String, String)>) -> Vec
             .more_from_source_per_second_than(MAX_NEW_FLOWS, flows)
             .goto(flood)
     });
-    let each = (0..).zip(&turns.backends).map(turn);
+    let each = (0..).zip(&round_robin.backends).map(slot);
     too_many.into_iter().chain(each).collect()
 }
 
@@ -332,14 +337,14 @@ fn counted(number: u32) -> Vec<Rule> {
     ]
 }
 
-/// Returns a sample of the connect times since the last call, by front number.
+/// Returns a sample of the connect times since the last call, by frontend number.
 pub(super) fn connect_times() -> io::Result<Vec<(u32, Duration)>> {
     let spans = nftables::take_spans(TABLE, TIMES)?;
     Ok(spans.into_iter().map(|span| (span.mark, span.time)).collect())
 }
 
-/// Connections that a backend was given for a front so far, in the calling thread's namespace. Reads no more
-/// than that: on a large node all rules are megabytes.
+/// Connections that a backend was given for a frontend so far, in the calling thread's namespace. Reads no
+/// more than that: on a large node all rules are megabytes.
 pub(super) fn given(number: u32, backend: SocketAddrV4) -> io::Result<u64> {
     let counters = nftables::counters(TABLE, Some(&backend_chain(number, backend)))?;
     Ok(counters.first().map_or(0, |counter| counter.packets))
@@ -367,7 +372,7 @@ impl ChainCounters {
         self.0.get(chain).map_or(&[], Vec::as_slice)
     }
 
-    /// Connections that a backend was given for a front.
+    /// Connections that a backend was given for a frontend.
     pub fn connections(&self, number: u32, backend: SocketAddrV4) -> u64 {
         let counters = self.in_chain(&backend_chain(number, backend));
         counters.first().map_or(0, |counter| counter.packets)
@@ -379,7 +384,7 @@ impl ChainCounters {
         counters.first().map_or(0, |counter| counter.packets)
     }
 
-    /// Returns the payload bytes sent to a front's backends, and those received from them.
+    /// Returns the payload bytes sent to a frontend's backends, and those received from them.
     pub fn data(&self, number: u32, headers: u16) -> [u64; 2] {
         let data =
             |counter: &nftables::Counter| counter.bytes.saturating_sub(counter.packets * u64::from(headers));
@@ -394,20 +399,20 @@ impl ChainCounters {
 mod tests {
     use super::*;
 
-    fn front(protocol: Protocol, address: &str) -> Front {
-        Front {
+    fn frontend(protocol: Protocol, address: &str) -> Frontend {
+        Frontend {
             protocol,
             address: address.parse().unwrap(),
         }
     }
 
     #[test]
-    fn fronts_have_numbers_of_their_own_that_stay() {
+    fn frontends_have_numbers_of_their_own_that_stay() {
         let numbers = [
-            front(Protocol::Tcp, "10.43.0.10:53"),
-            front(Protocol::Udp, "10.43.0.10:53"),
-            front(Protocol::Tcp, "10.43.0.11:53"),
-            front(Protocol::Tcp, "10.43.0.10:54"),
+            frontend(Protocol::Tcp, "10.43.0.10:53"),
+            frontend(Protocol::Udp, "10.43.0.10:53"),
+            frontend(Protocol::Tcp, "10.43.0.11:53"),
+            frontend(Protocol::Tcp, "10.43.0.10:54"),
         ]
         .map(number);
         let distinct: std::collections::BTreeSet<u32> = numbers.into();

@@ -69,7 +69,7 @@ impl Device {
             });
         }
         let reason = File::options().write(true).open("/dev/net/tun").err();
-        Self::of_veth(
+        Self::from_veth(
             file,
             &reason.unwrap_or_else(|| io::Error::other("unusable when the node started")),
         )
@@ -85,10 +85,10 @@ impl Device {
         };
         let socket = skiff_sys::net::packet_socket(far, protocol as u16)
             .map_err(Error::during("open a packet socket for the tunnel"))?;
-        Self::of_veth(socket, reason)
+        Self::from_veth(socket, reason)
     }
 
-    fn of_veth(socket: OwnedFd, reason: &io::Error) -> Result<Self, Error> {
+    fn from_veth(socket: OwnedFd, reason: &io::Error) -> Result<Self, Error> {
         let near = link::find(INTERFACE)
             .and_then(|found| found.ok_or_else(|| io::ErrorKind::NotFound.into()))
             .map_err(Error::during("find the tunnel's interface"))?;
@@ -126,19 +126,19 @@ impl Device {
     /// frame that the kernel has no room for is dropped.
     pub fn write(&self, frame: &mut [u8]) -> io::Result<()> {
         if let Some(ethernet) = &self.ethernet {
-            if let (Some(mut header), Some(front)) = (Header::parse(frame), frame.first_chunk_mut()) {
+            if let (Some(mut header), Some(head)) = (Header::parse(frame), frame.first_chunk_mut()) {
                 let ahead = ETHERNET_BYTES as u16;
                 if header.flags != 0 {
                     header.checksum_start += ahead;
                     header.header_length += ahead;
                 }
-                header.write(front);
+                header.write(head);
             }
             let is_v6 = frame.get(self.room()).is_some_and(|first| first >> 4 == 6);
             let protocol = if is_v6 { libc::ETH_P_IPV6 } else { libc::ETH_P_IP };
-            let front = &mut frame[HEADER_BYTES..HEADER_BYTES + ETHERNET_BYTES];
-            front.copy_from_slice(ethernet);
-            front[12..].copy_from_slice(&(protocol as u16).to_be_bytes());
+            let head = &mut frame[HEADER_BYTES..HEADER_BYTES + ETHERNET_BYTES];
+            head.copy_from_slice(ethernet);
+            head[12..].copy_from_slice(&(protocol as u16).to_be_bytes());
         }
         match (&self.file).write(frame) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),

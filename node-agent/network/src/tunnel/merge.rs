@@ -67,7 +67,7 @@ fn ip_of_tcp(packet: &[u8]) -> Option<usize> {
 
 impl<'a> Segment<'a> {
     /// Parses a TCP packet whose IP header has length `ip`. Returns `None` for a packet without payload.
-    fn of(packet: &'a [u8], ip: usize) -> Option<Self> {
+    fn parse(packet: &'a [u8], ip: usize) -> Option<Self> {
         let tcp = &packet[ip..];
         let headers = ip + usize::from(tcp[12] >> 4) * 4;
         (headers >= ip + 20 && headers < packet.len()).then(|| Self {
@@ -134,7 +134,7 @@ impl Merger {
     pub fn push(&mut self, packet: &[u8], emit: &mut impl FnMut(&mut [u8])) {
         let ip = ip_of_tcp(packet);
         let segment = ip
-            .and_then(|ip| Segment::of(packet, ip))
+            .and_then(|ip| Segment::parse(packet, ip))
             .filter(|segment| segment.flags & !PSH == ACK);
         let known = ip.and_then(|ip| {
             let mut growing = self.growing.iter();
@@ -213,8 +213,8 @@ impl Merger {
                 checksum_offset: 16,
             };
         }
-        if let Some(front) = growing.bytes.first_chunk_mut() {
-            header.write(front);
+        if let Some(head) = growing.bytes.first_chunk_mut() {
+            header.write(head);
         }
         emit(&mut growing.bytes);
         self.spare.push(growing.bytes);

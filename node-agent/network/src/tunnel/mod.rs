@@ -144,7 +144,7 @@ impl Tunnel {
             let thread = std::thread::Builder::new().name(name.into()).spawn(move || {
                 if is_loading {
                     runtime.block_on(succession::reached(Phase::Serving));
-                    shared.greet();
+                    shared.send_keepalives();
                 }
                 work(&shared);
             });
@@ -186,15 +186,15 @@ impl Tunnel {
         .await?;
         *routes = ranges;
         // Contact new peers at once, so that a pod's first packet need not wait for the handshake.
-        self.greet();
+        self.send_keepalives();
         Ok(())
     }
 
     /// Sends a keepalive to every peer that is kept alive, so that each learns where we are now.
-    pub fn greet(&self) {
+    pub fn send_keepalives(&self) {
         // While this process is loading, its predecessor would read the answers, and lose its own sessions.
         if succession::phase() != Phase::Loading {
-            self.shared.greet();
+            self.shared.send_keepalives();
         }
     }
 
@@ -307,7 +307,7 @@ impl Shared {
         let _ = rustix::io::write(&self.stop, &1_u64.to_ne_bytes());
     }
 
-    fn greet(&self) {
+    fn send_keepalives(&self) {
         let peers = Arc::clone(&self.peers.read());
         let mut buffer = [0; HANDSHAKE_BYTES];
         let now = Instant::now();

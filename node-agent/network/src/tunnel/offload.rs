@@ -135,7 +135,7 @@ struct Ip {
 }
 
 impl Ip {
-    fn of(packet: &[u8]) -> Option<Self> {
+    fn parse(packet: &[u8]) -> Option<Self> {
         if is_v6(packet) {
             return (packet.len() >= V6_HEADER).then(|| Self {
                 length: V6_HEADER,
@@ -153,7 +153,7 @@ impl Ip {
 
 /// Returns a packet's destination address.
 pub(crate) fn destination(packet: &[u8]) -> Option<IpAddr> {
-    if Ip::of(packet)?.is_v6 {
+    if Ip::parse(packet)?.is_v6 {
         let bytes: &[u8; 16] = packet.get(24..)?.first_chunk()?;
         return Some(Ipv6Addr::from(*bytes).into());
     }
@@ -164,7 +164,7 @@ pub(crate) fn destination(packet: &[u8]) -> Option<IpAddr> {
 /// Performs the offload work of `header`, and calls `emit` with each packet. Malformed packets are dropped.
 /// `scratch` is a reusable buffer.
 pub(crate) fn split(header: &Header, packet: &mut [u8], scratch: &mut Vec<u8>, mut emit: impl FnMut(&[u8])) {
-    let Some(ip) = Ip::of(packet) else {
+    let Some(ip) = Ip::parse(packet) else {
         return;
     };
     let kind = header.gso_type & !GSO_ECN;

@@ -5,7 +5,7 @@ use std::process::Command;
 use skiff_pod_network::{EgressObstacle, EgressStatus};
 
 use super::{
-    host::{NEIGHBOUR, neighbour, of_root},
+    host::{NEIGHBOUR, neighbour, root_config},
     *,
 };
 
@@ -73,7 +73,7 @@ pub async fn as_root_a_firewall_of_any_family_is_found_at_the_start() -> Result<
     ] {
         shell(&format!("nft flush ruleset; {script}"))?;
         let dir = tempfile::tempdir()?;
-        let network = PodNetwork::start(of_root(dir.path())).await?;
+        let network = PodNetwork::start(root_config(dir.path())).await?;
         let mode = if obstacle.is_some() {
             EgressMode::Sockets
         } else {
@@ -93,7 +93,7 @@ pub async fn as_root_a_firewall_of_any_family_is_found_at_the_start() -> Result<
 /// that it used before.
 async fn moves_to_sockets(script: &str, obstacle: Option<EgressObstacle>) -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let network = PodNetwork::start(of_root(dir.path())).await?;
+    let network = PodNetwork::start(root_config(dir.path())).await?;
     ensure!(network.egress() == EgressMode::Masquerade);
     let one = pod(&network, "one").await?;
     let socket = one.udp(0).await?;
@@ -138,7 +138,7 @@ pub async fn as_root_demanded_masquerading_outlives_a_flush_and_reports_a_firewa
     let egress = Some(EgressMode::Masquerade);
     let network = PodNetwork::start(Config {
         egress,
-        ..of_root(dir.path())
+        ..root_config(dir.path())
     })
     .await?;
     let one = pod(&network, "one").await?;

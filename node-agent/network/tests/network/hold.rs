@@ -216,22 +216,22 @@ async fn host_listeners_refuse_pods(egress: EgressMode) -> Result<()> {
     let [client, server] = pods(&network, ["client", "server"]).await?;
     let listener = listen(&server).await?;
     let proxy = proxy_of(&network);
-    let fronts: [SocketAddr; 3] = [
+    let frontends: [SocketAddr; 3] = [
         (HOST, 30080).into(),
         (HOST_V6, 30080).into(),
         "192.0.2.2:8080".parse()?,
     ];
-    let addresses = fronts.map(|front| front.ip()).into();
+    let addresses = frontends.map(|frontend| frontend.ip()).into();
     network
         .set_host_addresses(HostAddresses::Services, addresses)
         .await;
     let with_backend = |port| {
         let mut web = proxied("10.43.0.10", &[(server.address, port).into()]);
         web.ports[0].node_port = Some(30080);
-        web.external = vec![fronts[2].ip()];
+        web.external = vec![frontends[2].ip()];
         web
     };
-    for to in fronts.into_iter().chain([WEB]) {
+    for to in frontends.into_iter().chain([WEB]) {
         proxy.set(with_backend(81)).await?;
         fails(&client, to, ErrorKind::ConnectionRefused).await?;
         proxy.set(with_backend(80)).await?;
@@ -252,7 +252,7 @@ async fn host_listeners_refuse_pods(egress: EgressMode) -> Result<()> {
     };
     ensure!(fails_somehow((HOST, 1).into()).await, "a closed port looks open");
     network.set_rules(isolated(&client, false)).await?;
-    ensure!(fails_somehow(other.local_addr()?).await && fails_somehow(fronts[0]).await);
+    ensure!(fails_somehow(other.local_addr()?).await && fails_somehow(frontends[0]).await);
     network.destroy().await?;
     Ok(())
 }

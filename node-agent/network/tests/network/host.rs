@@ -4,7 +4,7 @@ use skiff_pod_network::{DualRange, Peer};
 
 use super::*;
 
-pub fn of_root(dir: &Path) -> Config {
+pub fn root_config(dir: &Path) -> Config {
     Config {
         rootless: false,
         ..config(dir)
@@ -34,7 +34,7 @@ pub async fn as_root_processes_of_the_host_reach_pods_and_services() -> Result<(
         let dir = tempfile::tempdir()?;
         let config = Config {
             egress: Some(egress),
-            ..of_root(dir.path())
+            ..root_config(dir.path())
         };
         let network = PodNetwork::start(config.clone()).await?;
         let [one, two] = pods(&network, ["one", "two"]).await?;
@@ -75,7 +75,7 @@ pub async fn as_root_processes_of_the_host_reach_pods_and_services() -> Result<(
         drop((proxy, network));
         let network = PodNetwork::start(config).await?;
         let other_dir = tempfile::tempdir()?;
-        let other = PodNetwork::start(of_root(other_dir.path())).await?;
+        let other = PodNetwork::start(root_config(other_dir.path())).await?;
         open.write_all(b"x").await?;
         ensure!(timeout(SOON, open.read_u8()).await?? == b'x', "{egress}");
         ensure!(ask((one.address, 80)).await? == own, "{egress}");
@@ -124,7 +124,7 @@ pub async fn two_nodes(config: fn(&Path) -> Config) -> Result<([TempDir; 2], Vec
 
 /// The first one has the host's routes, and the tunnel leads to the other.
 pub async fn as_root_processes_of_the_host_reach_pods_of_other_nodes() -> Result<()> {
-    let (_dirs, nodes) = two_nodes(of_root).await?;
+    let (_dirs, nodes) = two_nodes(root_config).await?;
     let far = pod(&nodes[1], "far").await?;
     far.serve_tcp(80, "far").await?;
     let mut stream = timeout(SOON, TcpStream::connect((far.address, 80))).await??;
@@ -145,7 +145,7 @@ pub async fn as_root_an_added_range_is_routed_until_it_is_removed() -> Result<()
         let config = Config {
             egress: Some(egress),
             pod_cidr: "10.50.3.0/26".parse()?,
-            ..of_root(dir.path())
+            ..root_config(dir.path())
         };
         let network = PodNetwork::start(config.clone()).await?;
         network.set_added_ranges(vec![added]).await?;
@@ -176,7 +176,7 @@ pub async fn as_root_a_route_that_the_host_has_is_left_alone() -> Result<()> {
     // A network that one of the ranges is in.
     ip("route add 10.0.0.0/8 via 10.43.7.2")?;
     let dir = tempfile::tempdir()?;
-    let network = PodNetwork::start(of_root(dir.path())).await?;
+    let network = PodNetwork::start(root_config(dir.path())).await?;
     for address in ["10.42.3.2", "10.43.0.10"] {
         let route = ip(&format!("route get {address}"))?;
         ensure!(route.contains("dev lan"), "{route}");
@@ -218,7 +218,7 @@ pub async fn as_root_nobody_else_comes_in_or_out_by_the_way_of_the_host() -> Res
         let dir = tempfile::tempdir()?;
         let network = PodNetwork::start(Config {
             egress: Some(egress),
-            ..of_root(dir.path())
+            ..root_config(dir.path())
         })
         .await?;
         let one = pod(&network, "one").await?;

@@ -25,7 +25,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use harness::{Need, Test};
 use skiff_netns_proxy::{
     self as proxy, Backend, Port, Protocol, Proxy, Service,
@@ -83,7 +83,7 @@ fn main() -> ExitCode {
             the_kernel_carries_what_pods_of_the_node_have_between_them needs Nft,
             a_connection_the_kernel_gave_to_the_wrong_backend_gets_another_one,
             services_go_on_until_the_next_agent_knows_them_all,
-            backends_that_keep_silent_or_reset_lose_their_turns,
+            backends_that_keep_silent_or_reset_lose_their_slots,
             who_has_fewer_connections_gets_more_of_the_new_ones,
             datagrams_the_kernel_carries_go_on_elsewhere_when_nobody_listens,
             datagrams_for_a_service_come_to_another_node_from_their_own_pod,

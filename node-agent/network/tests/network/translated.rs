@@ -192,7 +192,7 @@ pub async fn services_go_on_until_the_next_agent_knows_them_all() -> Result<()> 
     Ok(())
 }
 
-pub async fn backends_that_keep_silent_or_reset_lose_their_turns() -> Result<()> {
+pub async fn backends_that_keep_silent_or_reset_lose_their_slots() -> Result<()> {
     let (_dir, network) = start().await?;
     let [client, sound, bad] = pods(&network, ["client", "sound", "bad"]).await?;
     sound.serve_tcp(80, "sound").await?;

@@ -59,11 +59,11 @@ type Demands<'a> = BTreeMap<Socket, (&'a str, Demand)>;
 fn wanted<'a>(context: &Context, tables: &'a Tables, backends: &Backends) -> Demands<'a> {
     let mut groups = udp::groups(tables, |service, port| backends.udp(service, port));
     let demands = tables.listeners().map(|(listener, _)| {
-        let verdict = context.ports.ask(
+        let result = context.ports.ask(
             &owner(&listener.gateway, &listener.socket),
             claim(context, listener),
         );
-        let demand = if let Err(reserved) = verdict {
+        let demand = if let Err(reserved) = result {
             Demand::Refused(reserved)
         } else if listener.socket.udp {
             Demand::Udp(groups.remove(&listener.socket).unwrap_or_default())

@@ -41,7 +41,7 @@ pub(super) struct Cost {
 }
 
 impl Cost {
-    pub fn of(spec: &IngressSpec, annotations: &BTreeMap<String, String>, settings: &Settings) -> Self {
+    pub fn estimate(spec: &IngressSpec, annotations: &BTreeMap<String, String>, settings: &Settings) -> Self {
         let values = annotations
             .iter()
             .filter(|(key, _)| key.starts_with(nginx::PREFIX) || *key == traefik::ANNOTATION);

@@ -20,7 +20,7 @@ pub(crate) struct Summary {
 /// All classes, by name.
 pub(crate) type Classes = BTreeMap<String, Summary>;
 
-pub(crate) fn of(class: IngressClass) -> Summary {
+pub(crate) fn summarize(class: IngressClass) -> Summary {
     let controller = class.spec.as_ref().and_then(|spec| spec.controller.as_deref());
     let annotation = |key: &str| class.annotations().get(key).map(String::as_str);
     Summary {

@@ -69,7 +69,7 @@ impl Compiler {
                     version
                 }
                 None if ingresses.iter().any(|ingress| ingress.settings.has_patterns()) => {
-                    Version::of(ingresses)
+                    Version::new(ingresses)
                 }
                 None => {
                     self.ready.extend(ingresses.iter().copied().cloned());
@@ -135,7 +135,7 @@ impl Compiler {
 }
 
 impl Version {
-    fn of(ingresses: &[&Arc<Source>]) -> Self {
+    fn new(ingresses: &[&Arc<Source>]) -> Self {
         // An Ingress can turn the paths of the others on its hosts into expressions.
         let new = ingresses.iter().filter(|ingress| !ingress.patterns.is_prepared());
         let hosts: HashSet<_> = new.flat_map(|ingress| ingress.host_names()).collect();

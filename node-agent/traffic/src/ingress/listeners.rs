@@ -21,7 +21,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// is always claimed.
 async fn claim(context: &Context, greeting: Greeting, number: Option<u16>) -> io::Result<()> {
     let address = context.config.ingress.address;
-    let mut claims = Vec::from_iter(own::of_ingress(&context.config, greeting));
+    let mut claims = Vec::from_iter(own::for_ingress(&context.config, greeting));
     // The configured port 0 stands for any, so the port that was opened needs a claim of its own.
     let other = number.filter(|number| claims.iter().all(|claim| claim.address.port() != *number));
     claims.extend(other.map(|number| Claim::new(Role::Ingress(greeting), Protocol::Tcp, address, number)));

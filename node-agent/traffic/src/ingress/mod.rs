@@ -136,9 +136,9 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
     proxy.set_fault_sink(Arc::new(faults::Events(context.node.events.clone())));
     annotation::publish(&context, state.status.subscribe(), annotation::json(LISTENERS));
     let controller = Controller {
-        classes: Mirror::all(context.node.client.clone(), class::of),
+        classes: Mirror::all(context.node.client.clone(), class::summarize),
         ingresses: Mirror::all(context.node.client.clone(), |ingress| {
-            Arc::new(Source::of(ingress))
+            Arc::new(Source::new(ingress))
         }),
         middlewares: Middlewares::new(context.node.client.clone()),
         secrets: Secrets::new(context.node.client.clone(), &context.tasks),

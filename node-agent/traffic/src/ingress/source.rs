@@ -73,19 +73,19 @@ pub(super) struct SourceRoute<'a> {
     pub text: Option<&'a str>,
     pub is_implementation_specific: bool,
     pub backend: &'a IngressBackend,
-    pub standing: Standing<'a>,
+    pub claim_rank: ClaimRank<'a>,
 }
 
 /// The seniority of one claim of an Ingress.
 #[derive(Clone, Copy)]
-pub(super) struct Standing<'a> {
+pub(super) struct ClaimRank<'a> {
     pub ingress: &'a Source,
     /// Whether another namespace named an overlapping host when the claim was made.
     pub is_late: bool,
     rank: i64,
 }
 
-impl<'a> Standing<'a> {
+impl<'a> ClaimRank<'a> {
     /// Orders claims, the senior first.
     pub fn order(self) -> impl Ord + use<'a> {
         (self.is_late, self.rank, self.ingress.seniority())
@@ -103,7 +103,7 @@ impl Source {
         Problem::new(&self.namespace, &self.name, &self.uid, reason, message)
     }
 
-    pub fn of(ingress: Ingress) -> Self {
+    pub fn new(ingress: Ingress) -> Self {
         let exceeded = ingress.spec.as_ref().and_then(exceeded_limit);
         let settings = settings(&ingress);
         let annotation = |key| ingress.annotations().get(key).map_or("", String::as_str);
@@ -131,7 +131,7 @@ impl Source {
             late_claims: Record::parse(annotation(claims::ANNOTATION)),
             shared_with: shared_with.filter(|name| !name.is_empty()).collect(),
             cost: match &ingress.spec {
-                Some(spec) if exceeded.is_none() => Cost::of(spec, ingress.annotations(), &settings),
+                Some(spec) if exceeded.is_none() => Cost::estimate(spec, ingress.annotations(), &settings),
                 _ => Cost::default(),
             },
             substitute: Substitute::default(),
@@ -218,10 +218,10 @@ impl Source {
 
     /// Returns the seniority of one of its claims. The server derives the same claims
     /// (`admission/ingress_claims`).
-    pub fn standing(&self, claim: Claim<'_>) -> Standing<'_> {
+    pub fn claim_rank(&self, claim: Claim<'_>) -> ClaimRank<'_> {
         let created = self.created.map_or(0, Timestamp::as_second);
         let late = self.late_claims.get(claim);
-        Standing {
+        ClaimRank {
             ingress: self,
             is_late: late.is_some(),
             rank: late.unwrap_or(created),
@@ -282,7 +282,7 @@ impl Source {
                     text: Some(text),
                     is_implementation_specific: path.path_type == "ImplementationSpecific",
                     backend: &path.backend,
-                    standing: self.standing(claim),
+                    claim_rank: self.claim_rank(claim),
                 });
             }
         }
@@ -293,7 +293,7 @@ impl Source {
                 text: None,
                 is_implementation_specific: false,
                 backend,
-                standing: self.standing(Claim::DefaultBackend(host)),
+                claim_rank: self.claim_rank(Claim::DefaultBackend(host)),
             }));
         }
         routes
@@ -367,7 +367,7 @@ fn access_rules(
     settings: &Settings,
     counts: fn(&str) -> bool,
 ) -> (Option<Restriction>, Option<String>) {
-    let unsupported = Restriction::of(&ingress.metadata, |key| {
+    let unsupported = Restriction::find(&ingress.metadata, |key| {
         counts(key) && !nginx::is_implemented(key)
     });
     let closure = unsupported
@@ -375,7 +375,7 @@ fn access_rules(
         .or_else(|| settings.closure.clone());
     let restricts = closure.is_some() || settings.access.restricts();
     (
-        Restriction::of(&ingress.metadata, |key| restricts && counts(key)),
+        Restriction::find(&ingress.metadata, |key| restricts && counts(key)),
         closure,
     )
 }

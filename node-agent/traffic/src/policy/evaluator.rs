@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 
 use super::{
     resolver::Resolver,
-    select::{PodFacts, RuleInputs},
+    select::{PolicyPod, RuleInputs},
     shares::{Budget, Share, Shares},
 };
 use crate::ingress::class::Classes;
@@ -38,15 +38,15 @@ pub(super) struct Update {
 
 /// A copy of the inputs that all namespaces share.
 struct Snapshot {
-    own: Vec<PodFacts>,
-    others: Vec<PodFacts>,
+    own: Vec<PolicyPod>,
+    others: Vec<PolicyPod>,
     namespaces: BTreeMap<String, Namespace>,
     resolver: Resolver,
     classes: Classes,
 }
 
 impl Snapshot {
-    fn of(inputs: &RuleInputs<'_>) -> Self {
+    fn new(inputs: &RuleInputs<'_>) -> Self {
         Self {
             own: inputs.own.to_vec(),
             others: inputs.others.iter().copied().cloned().collect(),
@@ -94,7 +94,7 @@ pub(super) struct Evaluator {
     running: BTreeSet<String>,
     tasks: JoinSet<(String, Share, Progress)>,
     /// Lets the tasks compute in turn.
-    turns: Limiter,
+    limiter: Limiter,
 }
 
 impl Evaluator {
@@ -106,7 +106,7 @@ impl Evaluator {
             slow: BTreeMap::new(),
             running: BTreeSet::new(),
             tasks: JoinSet::new(),
-            turns: Limiter::new(Limits::new(1)),
+            limiter: Limiter::new(Limits::new(1)),
         }
     }
 
@@ -118,7 +118,7 @@ impl Evaluator {
 
     /// Whether the last update is right for a pod that the inputs have had since `version`. Older rules of
     /// another namespace matter only if they could take the pod for an earlier one with its address.
-    pub fn has_evaluated(&self, pod: &PodFacts, version: u64) -> bool {
+    pub fn has_evaluated(&self, pod: &PolicyPod, version: u64) -> bool {
         let mut outdated = self
             .slow
             .iter()
@@ -171,7 +171,7 @@ impl Evaluator {
                 _staged: Staged::default(),
             });
             if progress.basis.version < basis.version && self.running.insert(namespace.clone()) {
-                let snapshot = snapshot.get_or_insert_with(|| Arc::new(Snapshot::of(inputs)));
+                let snapshot = snapshot.get_or_insert_with(|| Arc::new(Snapshot::new(inputs)));
                 self.start(namespace, inputs, basis.clone(), Arc::clone(snapshot));
             }
         }
@@ -183,11 +183,11 @@ impl Evaluator {
         let policies = policies.filter(|(_, policy)| policy.metadata.namespace.as_ref() == Some(&namespace));
         let policies = BTreeMap::from_iter(policies.map(|(key, policy)| (key.clone(), policy.clone())));
         let stage = Arc::clone(&self.stage);
-        let turns = self.turns.clone();
+        let limiter = self.limiter.clone();
         self.tasks.spawn(async move {
-            let turn = turns.acquire(&namespace).await;
+            let permit = limiter.acquire(&namespace).await;
             let mut shares = in_place(|| snapshot.rules(&policies));
-            drop(turn);
+            drop(permit);
             let progress = Progress {
                 basis,
                 _staged: stage(shares.all()).await,

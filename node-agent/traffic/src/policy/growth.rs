@@ -12,7 +12,7 @@ use skiff_growth::{Scenario, sample};
 
 use super::{
     scope::PeerNeeds,
-    select::{PodFacts, RuleInputs},
+    select::{PolicyPod, RuleInputs},
     tests::resolver,
 };
 
@@ -44,12 +44,13 @@ fn a_policy_with_its_pods_and_namespaces_costs_what_its_size_suggests() {
             let namespaces = by_name::<Namespace>(objects.all("Namespace"));
             let pods: Vec<Pod> = objects.all("Pod");
             // The addresses are not adjacent, so that they do not merge into one range.
-            let facts =
-                |(index, pod): (u32, &Pod)| PodFacts::at(pod, [IpAddr::V4((0x0a2a_0000 + 2 * index).into())]);
+            let facts = |(index, pod): (u32, &Pod)| {
+                PolicyPod::at(pod, [IpAddr::V4((0x0a2a_0000 + 2 * index).into())])
+            };
             let pods = meter.measure("pods", || Vec::from_iter((1..).zip(pods.iter().rev()).map(facts)));
             let (own, others) = pods.split_at(pods.len().min(LOCAL_PODS));
             meter.measure("scopes", || {
-                PeerNeeds::of(policies.values(), own).scopes(&namespaces)
+                PeerNeeds::new(policies.values(), own).scopes(&namespaces)
             });
             let inputs = RuleInputs {
                 policies: &policies,

@@ -56,7 +56,7 @@ use self::{
     evaluator::{Evaluator, Stage, Update},
     resolver::Resolver,
     scope::{PeerNeeds, Scope},
-    select::{PodFacts, RuleInputs},
+    select::{PolicyPod, RuleInputs},
 };
 use crate::{
     context::Context,
@@ -86,7 +86,7 @@ struct Watches {
     node: String,
     policies: Mirror<NetworkPolicy, NetworkPolicy>,
     namespaces: Option<Mirror<Namespace, Namespace>>,
-    pods: BTreeMap<Scope, Mirror<Pod, PodFacts>>,
+    pods: BTreeMap<Scope, Mirror<Pod, PolicyPod>>,
     resolver: Resolver,
     /// The classes decide for which controllers the proxy stands in. Only a `namespaceSelector` selects
     /// those, so the classes are watched together with the namespaces.
@@ -132,15 +132,15 @@ impl Watches {
     /// Starts and ends watches as the pods of this node need, and calls `evaluate` with the inputs of their
     /// rules. Returns `None` until new watches have listed, because rules from a part of the peers would deny
     /// the rest.
-    fn rules<T>(&mut self, own: &[PodFacts], evaluate: impl FnOnce(&RuleInputs<'_>) -> T) -> Option<T> {
+    fn rules<T>(&mut self, own: &[PolicyPod], evaluate: impl FnOnce(&RuleInputs<'_>) -> T) -> Option<T> {
         if self.unsettled >= MAX_UNSETTLED_UPDATES {
             self.unsettled = 0;
             self.wide_until = Instant::now() + WIDE_PERIOD;
         }
         let is_wide = Instant::now() < self.wide_until;
-        let needs = PeerNeeds::of(self.policies.store.objects.values(), own);
+        let needs = PeerNeeds::new(self.policies.store.objects.values(), own);
         // The resolver's clients are all local, so its policies need no pods of other nodes.
-        let of_resolver = PeerNeeds::of(
+        let of_resolver = PeerNeeds::new(
             self.policies.store.objects.values(),
             std::slice::from_ref(&self.resolver.pod),
         );
@@ -151,7 +151,7 @@ impl Watches {
         } else if self.namespaces.is_none() {
             self.unsettled += 1;
             self.namespaces = Some(Mirror::all(self.client.clone(), identity));
-            self.classes = Some(Mirror::all(self.client.clone(), class::of));
+            self.classes = Some(Mirror::all(self.client.clone(), class::summarize));
         }
         if self
             .namespaces
@@ -205,7 +205,7 @@ impl Watches {
 
 /// Watches the pods of a scope that are not on `node`. They are filtered here, so that the server can share
 /// one watch among nodes.
-fn watch_pods(client: Client, scope: &Scope, node: String) -> Mirror<Pod, PodFacts> {
+fn watch_pods(client: Client, scope: &Scope, node: String) -> Mirror<Pod, PolicyPod> {
     let api = match &scope.namespace {
         Some(namespace) => Api::namespaced(client, namespace),
         None => Api::all(client),
@@ -218,7 +218,7 @@ fn watch_pods(client: Client, scope: &Scope, node: String) -> Mirror<Pod, PodFac
         if pod.node_name() == node {
             return None;
         }
-        PodFacts::of(&pod)
+        PolicyPod::from_pod(&pod)
     })
 }
 
@@ -274,7 +274,7 @@ pub(crate) fn start(
             let addresses = context.network().await.addresses().await;
             let pods = local_pods();
             let pods = pods.iter();
-            pods.filter_map(|pod| Some(PodFacts::at(pod, addresses.get(uid(pod))?.all())))
+            pods.filter_map(|pod| Some(PolicyPod::at(pod, addresses.get(uid(pod))?.all())))
                 .collect()
         }
     };
@@ -322,7 +322,7 @@ pub(crate) fn start(
 /// which learns their addresses late.
 async fn follow(
     mut watches: Watches,
-    own: impl AsyncFn() -> Vec<PodFacts>,
+    own: impl AsyncFn() -> Vec<PolicyPod>,
     stage: Stage,
     set: impl AsyncFn(Update) -> ApplyResult,
     mut pod_events: mpsc::UnboundedReceiver<PodEvent>,

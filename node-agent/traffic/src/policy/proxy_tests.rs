@@ -25,7 +25,10 @@ fn admitted(from: &Value, has_aliases: bool) -> [bool; 3] {
     let system = json!({"metadata": {"name": "kube-system", "labels": {NAMESPACE_NAME: "kube-system", "tier": "system"}}});
     let built_in = json!({"metadata": {"annotations": {"skiff.dev/class-aliases": has_aliases.to_string()}},
         "spec": {"controller": "skiff.dev/ingress"}});
-    let classes = Classes::from([("skiff".to_owned(), class::of(from_value(built_in).unwrap()))]);
+    let classes = Classes::from([(
+        "skiff".to_owned(),
+        class::summarize(from_value(built_in).unwrap()),
+    )]);
     let inputs = RuleInputs {
         policies: &[("a/p".to_owned(), from_value(object.clone()).unwrap())].into(),
         own: &[pod("a", "web", WEB, 80)],

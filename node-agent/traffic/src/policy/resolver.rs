@@ -6,13 +6,13 @@ use k8s_openapi::api::core::v1::{Container, ContainerPort, Pod, PodSpec};
 use kube::api::ObjectMeta;
 use skiff_protocol::names::cluster_dns::{LABEL, NAMESPACE, PORT, PORTS};
 
-use super::select::PodFacts;
+use super::select::PolicyPod;
 
 /// This node's cluster DNS.
 #[derive(Clone)]
 pub(super) struct Resolver {
     /// Its facts as a pod, with the address of its Service.
-    pub pod: PodFacts,
+    pub pod: PolicyPod,
     /// An address that a CoreDNS pod could have. An `ipBlock` with this address names the resolver too, and
     /// the proxy of Ingresses and Gateways.
     pub in_pod_range: IpAddr,
@@ -42,7 +42,7 @@ impl Resolver {
             status: None,
         };
         Self {
-            pod: PodFacts::at(&pod, [address.into()]),
+            pod: PolicyPod::at(&pod, [address.into()]),
             in_pod_range: in_pod_range.into(),
         }
     }

@@ -15,7 +15,7 @@ use k8s_openapi::{
 use kube::ResourceExt as _;
 use skiff_pod_spec::selector::selects;
 
-use super::select::PodFacts;
+use super::select::PolicyPod;
 
 /// Each scope is a watch with its own connection, so more than these are merged into wider ones.
 const MAX_SCOPES: usize = 8;
@@ -41,14 +41,14 @@ pub(super) struct PeerNeeds<'a> {
 }
 
 impl<'a> PeerNeeds<'a> {
-    pub fn of(policies: impl Iterator<Item = &'a NetworkPolicy>, own: &[PodFacts]) -> Self {
+    pub fn new(policies: impl Iterator<Item = &'a NetworkPolicy>, own: &[PolicyPod]) -> Self {
         let mut needs = Self::default();
         for policy in policies {
             let (Some(namespace), Some(spec)) = (policy.metadata.namespace.as_deref(), &policy.spec) else {
                 continue;
             };
             let selector = spec.pod_selector.as_ref();
-            let is_selected = |pod: &PodFacts| {
+            let is_selected = |pod: &PolicyPod| {
                 pod.namespace == namespace && selector.is_none_or(|selector| selects(selector, &pod.labels))
             };
             if !own.iter().any(is_selected) {
@@ -187,7 +187,7 @@ mod tests {
             let object = json!({"metadata": {"labels": {"n": number.to_string()}}});
             (format!("n{number}"), from_value(object).unwrap())
         };
-        let needs = PeerNeeds::of([&policy].into_iter(), &[PodFacts::at(&pod, [])]);
+        let needs = PeerNeeds::new([&policy].into_iter(), &[PolicyPod::at(&pod, [])]);
         let scopes = needs.scopes(&(0..20).map(namespace).collect());
         let text = |scope: Scope| format!("{} {}", scope.namespace.as_deref().unwrap_or("*"), scope.labels);
         scopes.into_iter().map(text).collect()

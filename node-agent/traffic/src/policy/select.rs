@@ -32,7 +32,7 @@ use crate::ingress::class::Classes;
 
 /// The fields of a pod that policies depend on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct PodFacts {
+pub(super) struct PolicyPod {
     pub namespace: String,
     /// One address per IP family.
     pub addresses: Vec<IpAddr>,
@@ -41,10 +41,10 @@ pub(super) struct PodFacts {
     ports: Vec<(String, u8, u16)>,
 }
 
-impl PodFacts {
+impl PolicyPod {
     /// Returns the facts of a pod with the addresses in its status; `None` if it has no address of its own or
     /// has terminated.
-    pub fn of(pod: &Pod) -> Option<Self> {
+    pub fn from_pod(pod: &Pod) -> Option<Self> {
         if pod.has_ended() || pod.uses_host_network() {
             return None;
         }
@@ -98,9 +98,9 @@ fn protocol(name: Option<&str>) -> Option<u8> {
 pub(super) struct RuleInputs<'w> {
     pub policies: &'w BTreeMap<String, NetworkPolicy>,
     /// The pods of this node.
-    pub own: &'w [PodFacts],
+    pub own: &'w [PolicyPod],
     /// The pods of other nodes that may be peers of the local pods.
-    pub others: &'w [&'w PodFacts],
+    pub others: &'w [&'w PolicyPod],
     pub namespaces: &'w BTreeMap<String, Namespace>,
     pub resolver: &'w Resolver,
     pub classes: &'w Classes,
@@ -147,7 +147,7 @@ impl RuleInputs<'_> {
     }
 }
 
-fn by_namespace<'w>(pods: impl Iterator<Item = &'w PodFacts>) -> BTreeMap<&'w str, Vec<&'w PodFacts>> {
+fn by_namespace<'w>(pods: impl Iterator<Item = &'w PolicyPod>) -> BTreeMap<&'w str, Vec<&'w PolicyPod>> {
     let mut groups: BTreeMap<&str, Vec<_>> = BTreeMap::new();
     for pod in pods {
         groups.entry(&pod.namespace).or_default().push(pod);
@@ -163,7 +163,7 @@ fn restricts(policy: &NetworkPolicySpec, direction: &str) -> bool {
 /// The other end of one rule. Both fields are `None` if the rule names no peer, and so allows any.
 #[derive(Default)]
 struct Peers<'w> {
-    pods: Option<Vec<&'w PodFacts>>,
+    pods: Option<Vec<&'w PolicyPod>>,
     addresses: Option<Vec<AddressRange>>,
 }
 
@@ -175,7 +175,7 @@ struct Evaluation<'w> {
     namespace: &'w str,
     namespaces: &'w BTreeMap<String, Namespace>,
     /// The pods of this node and of others, by namespace.
-    pods: &'w BTreeMap<&'w str, Vec<&'w PodFacts>>,
+    pods: &'w BTreeMap<&'w str, Vec<&'w PolicyPod>>,
     resolver: &'w Resolver,
     proxy: &'w [ProxyPod],
     budget: Budget,
@@ -183,7 +183,7 @@ struct Evaluation<'w> {
 
 impl<'w> Evaluation<'w> {
     /// Returns the rules of `own`, the namespace's pods on this node.
-    fn share(&mut self, own: &[&PodFacts], policies: &[&NetworkPolicySpec]) -> Share {
+    fn share(&mut self, own: &[&PolicyPod], policies: &[&NetworkPolicySpec]) -> Share {
         let mut rules = vec![PodRules::default(); own.len()];
         let outcome = match self.isolate(own, policies, &mut rules) {
             Ok(selections) => selections
@@ -209,7 +209,7 @@ impl<'w> Evaluation<'w> {
     /// Restricts the directions of the pods that each policy selects.
     fn isolate<'p>(
         &mut self,
-        own: &[&PodFacts],
+        own: &[&PolicyPod],
         policies: &[&'p NetworkPolicySpec],
         rules: &mut [PodRules],
     ) -> Result<Vec<Selection<'p>>, OverBudget> {
@@ -240,7 +240,7 @@ impl<'w> Evaluation<'w> {
     /// Adds the traffic that a policy allows to the rules of its pods.
     fn allow(
         &mut self,
-        own: &[&PodFacts],
+        own: &[&PolicyPod],
         (policy, selected): &Selection<'_>,
         rules: &mut [PodRules],
     ) -> Result<(), OverBudget> {
@@ -277,7 +277,7 @@ impl<'w> Evaluation<'w> {
         &mut self,
         peers: &Peers<'w>,
         ports: Option<&[NetworkPolicyPort]>,
-        receiver: Option<&PodFacts>,
+        receiver: Option<&PolicyPod>,
     ) -> Result<Vec<Allow>, OverBudget> {
         // An empty list equals an absent one: any port.
         let Some(ports) = ports.filter(|ports| !ports.is_empty()) else {
@@ -465,7 +465,7 @@ mod tests {
                 {"name": "once", "ports": port("setup", 1)},
                 {"name": "sidecar", "restartPolicy": "Always", "ports": port("mesh", 2)}],
             "containers": [{"name": "main", "ports": port("http", 3)}]}});
-        let facts = PodFacts::at(&serde_json::from_value(pod).unwrap(), []);
+        let facts = PolicyPod::at(&serde_json::from_value(pod).unwrap(), []);
         let numbers = ["setup", "mesh", "http"].map(|name| facts.named_port(name, libc::IPPROTO_TCP as u8));
         assert_eq!(numbers, [None, Some(2), Some(3)]);
     }

@@ -15,7 +15,7 @@ use super::{
     MAX_UNSETTLED_UPDATES, Watches,
     evaluator::Evaluator,
     scope::Scope,
-    select::{PodFacts, RuleInputs},
+    select::{PolicyPod, RuleInputs},
     shares::Shares,
     tests::{pod, resolver},
 };
@@ -30,19 +30,19 @@ fn policy(namespace: &str, number: usize, ingress: Value, egress: Value) -> (Str
 }
 
 /// Returns pods whose addresses are not adjacent, so that their ranges do not merge.
-fn pods(namespace: &str, subnet: u8, count: usize) -> Vec<PodFacts> {
+fn pods(namespace: &str, subnet: u8, count: usize) -> Vec<PolicyPod> {
     let address = |number| format!("10.{subnet}.{}.{}", number / 100, number % 100 * 2);
     Vec::from_iter((0..count).map(|number| pod(namespace, "web", &address(number), 80)))
 }
 
-fn shares(policies: &BTreeMap<String, NetworkPolicy>, own: &[PodFacts], others: &[PodFacts]) -> Shares {
+fn shares(policies: &BTreeMap<String, NetworkPolicy>, own: &[PolicyPod], others: &[PolicyPod]) -> Shares {
     with_inputs(policies, own, others, |inputs| inputs.rules())
 }
 
 fn with_inputs<T>(
     policies: &BTreeMap<String, NetworkPolicy>,
-    own: &[PodFacts],
-    others: &[PodFacts],
+    own: &[PolicyPod],
+    others: &[PolicyPod],
     evaluate: impl FnOnce(&RuleInputs<'_>) -> T,
 ) -> T {
     let namespaces = ["red", "blue"]
@@ -140,7 +140,7 @@ async fn a_slow_namespace_keeps_its_rules_until_the_new_ones_are_staged_and_dela
         policy(namespace, 0, json!([{"ports": ports}]), json!([]))
     };
     // Applies policies with these numbers of ports, and returns the number that each pod has then.
-    let update = |evaluator: &mut Evaluator, own: &[PodFacts], red: usize, blue: usize| {
+    let update = |evaluator: &mut Evaluator, own: &[PolicyPod], red: usize, blue: usize| {
         let policies = [admitting("red", red), admitting("blue", blue)].into();
         let rules = with_inputs(&policies, own, &[], |inputs| evaluator.update(inputs)).rules;
         let ports = |address: &IpAddr| Some(rules.get(address)?.ingress.as_ref()?[0].ports.as_ref()?.len());

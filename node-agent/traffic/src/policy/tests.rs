@@ -26,17 +26,17 @@ use tokio::sync::{mpsc, oneshot};
 use super::{
     PodEvent, Update, follow,
     resolver::Resolver,
-    select::{PodFacts, RuleInputs},
+    select::{PolicyPod, RuleInputs},
 };
 
 /// Returns a pod whose address is not in its status yet.
-pub(super) fn pod(namespace: &str, name: &str, address: &str, port: u16) -> PodFacts {
+pub(super) fn pod(namespace: &str, name: &str, address: &str, port: u16) -> PolicyPod {
     let object = json!({
         "metadata": {"name": name, "namespace": namespace, "labels": {"app": name}},
         "spec": {"containers": [{"name": "c", "ports": [{"name": "http", "containerPort": port}]}]},
     });
     let pod: Pod = serde_json::from_value(object).unwrap();
-    PodFacts::at(&pod, [address.parse().unwrap()])
+    PolicyPod::at(&pod, [address.parse().unwrap()])
 }
 
 pub(super) const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
@@ -191,7 +191,7 @@ fn pods_that_have_ended_or_live_on_the_hosts_network_are_not_looked_at() {
     let facts = |spec: Value, phase: &str| {
         let object = json!({"metadata": {"name": "p", "namespace": "a"}, "spec": spec,
             "status": {"podIP": "10.0.0.9", "phase": phase}});
-        PodFacts::of(&serde_json::from_value::<Pod>(object).unwrap())
+        PolicyPod::from_pod(&serde_json::from_value::<Pod>(object).unwrap())
     };
     let spec = json!({"nodeName": "n", "containers": []});
     assert!(facts(spec.clone(), "Running").is_some());

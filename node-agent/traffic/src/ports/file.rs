@@ -58,7 +58,7 @@ fn protocol(is_udp: bool) -> Protocol {
 impl Saved {
     /// Describes a table. It leaves out the claims that the next agent derives from its configuration, but
     /// keeps the ports of the Ingress for `skiff image pull`.
-    pub fn of(table: &Table, server_ports: &BTreeSet<u16>, trust: Trust) -> Self {
+    pub fn new(table: &Table, server_ports: &BTreeSet<u16>, trust: Trust) -> Self {
         let mut holders: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for request in table.holdings() {
             let Claim {
@@ -134,7 +134,7 @@ mod tests {
         let saved = Saved::read(&file).unwrap().unwrap();
         let mut table = Table::new(Policy::default());
         saved.restore(&mut table);
-        Saved::of(&table, &saved.server_ports, saved.trust)
+        Saved::new(&table, &saved.server_ports, saved.trust)
             .write(&file)
             .unwrap();
         serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap()

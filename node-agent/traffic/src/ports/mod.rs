@@ -1,7 +1,7 @@
 //! The one table that says who owns each address, protocol and port of the host.
 //!
 //! ```text
-//! configuration, Services, pods, Ingress, Gateways ──claims──► table ─► rules ─► verdicts ─┬─► the proxy's listeners, and its events
+//! configuration, Services, pods, Ingress, Gateways ──claims──► table ─► rules ─► results ─┬─► the proxy's listeners, and its events
 //!                                                                ▲▼                        ├─► the status of load balancers
 //!                                                               file                       └─► registries: whom a pull trusts
 //! ```
@@ -29,7 +29,7 @@ use std::{
 
 use k8s_openapi::api::{core::v1::Node, discovery::v1::EndpointSlice};
 use parking_lot::Mutex;
-use skiff_netns_proxy::{PortError, PortGuard, Protocol, Proxy, Reserved, Ruling, Service};
+use skiff_netns_proxy::{PortDecision, PortError, PortGuard, Protocol, Proxy, Reserved, Service};
 use skiff_node_client::NodeContext;
 use skiff_support::chain;
 use tokio::sync::Notify;
@@ -105,12 +105,12 @@ impl Ports {
     }
 
     /// Opens the table of a node. Blocks.
-    pub(crate) fn of_agent(config: &Config, node: &NodeContext, kubelet_port: u16) -> Self {
-        let mut claims = vec![(OWN, own::of_agent(config, node, kubelet_port))];
+    pub(crate) fn for_agent(config: &Config, node: &NodeContext, kubelet_port: u16) -> Self {
+        let mut claims = vec![(OWN, own::for_agent(config, node, kubelet_port))];
         for greeting in [Greeting::Http, Greeting::Tls] {
             claims.push((
                 ingress_owner(greeting),
-                Vec::from_iter(own::of_ingress(config, greeting)),
+                Vec::from_iter(own::for_ingress(config, greeting)),
             ));
         }
         Self::read(config.data_dir.join(FILE), own::policy(config), claims)
@@ -188,7 +188,7 @@ impl Ports {
             .collect()
     }
 
-    /// Returns the verdict that `claim` has, or would get if `owner` made it now.
+    /// Returns the result that `claim` has, or would get if `owner` made it now.
     pub(crate) fn ask(&self, owner: &str, claim: Claim) -> Result<(), Reserved> {
         self.state.lock().table.ask(owner, claim)
     }
@@ -221,7 +221,7 @@ impl Ports {
         services: impl Iterator<Item = (&'a str, Vec<Claim>)>,
     ) {
         let mut state = self.state.lock();
-        for (owner, claims) in EarlierPorts::of(node).claims() {
+        for (owner, claims) in EarlierPorts::from_node(node).claims() {
             state.table.remember(owner, claims);
         }
         for (owner, claims) in services {
@@ -269,7 +269,7 @@ impl Ports {
         }
     }
 
-    /// Returns the owners whose verdicts have changed through the claims of others.
+    /// Returns the owners whose results have changed through the claims of others.
     pub fn take_affected(&self) -> BTreeSet<Arc<str>> {
         std::mem::take(&mut self.state.lock().table.changes.affected)
     }
@@ -280,7 +280,7 @@ impl Ports {
         self.save().await;
     }
 
-    /// Closes the listeners of revoked claims, and wakes the owners whose verdicts have changed.
+    /// Closes the listeners of revoked claims, and wakes the owners whose results have changed.
     pub(crate) async fn close_revoked(&self, proxy: &Proxy) {
         let (has_revoked, has_affected) = {
             let changes = &mut self.state.lock().table.changes;
@@ -307,7 +307,7 @@ impl Ports {
                 return;
             }
             (
-                Saved::of(&state.table, &state.server_ports, state.trust()),
+                Saved::new(&state.table, &state.server_ports, state.trust()),
                 state.table.revision,
             )
         };
@@ -336,14 +336,14 @@ impl Ports {
 }
 
 impl PortGuard for Ports {
-    fn rule(&self, name: &str, protocol: Protocol, address: SocketAddr) -> Ruling {
+    fn rule(&self, name: &str, protocol: Protocol, address: SocketAddr) -> PortDecision {
         self.state
             .lock()
             .table
             .rule(services::owner_of(name), protocol, address)
     }
 
-    fn sift(&self, name: &str, addresses: &mut Vec<IpAddr>) {
+    fn retain_claimed(&self, name: &str, addresses: &mut Vec<IpAddr>) {
         if !addresses.is_empty() {
             let claimed = self.claimed_addresses(services::owner_of(name));
             addresses.retain(|ip| claimed.contains(&ip.to_canonical()));

@@ -126,7 +126,7 @@ fn configured(config: &Config) -> Vec<Claim> {
 }
 
 /// Returns the configured claims, and those for the ports that the running agent has chosen.
-pub(super) fn of_agent(config: &Config, node: &NodeContext, kubelet_port: u16) -> Vec<Claim> {
+pub(super) fn for_agent(config: &Config, node: &NodeContext, kubelet_port: u16) -> Vec<Claim> {
     let mut claims = configured(config);
     claims.push(tcp(
         Some(node.forwarder.ip()),
@@ -148,7 +148,7 @@ pub(super) fn of_agent(config: &Config, node: &NodeContext, kubelet_port: u16) -
 }
 
 /// Returns the claim for a port of the Ingress, if a flag names it.
-pub(crate) fn of_ingress(config: &Config, greeting: Greeting) -> Option<Claim> {
+pub(crate) fn for_ingress(config: &Config, greeting: Greeting) -> Option<Claim> {
     let ingress = &config.ingress;
     let port = if greeting == Greeting::Tls {
         ingress.https_port

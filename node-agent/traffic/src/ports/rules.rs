@@ -75,7 +75,7 @@ pub(super) enum Refusal {
 }
 
 /// Whether a claim is granted.
-pub(super) type Verdict = Result<(), Refusal>;
+pub(super) type ClaimResult = Result<(), Refusal>;
 
 /// The order in which claims are considered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -110,12 +110,12 @@ fn rank(request: &Request) -> Rank {
     }
 }
 
-/// Returns a verdict for each request. Claims on different protocols or ports never affect each other, so a
+/// Returns a result for each request. Claims on different protocols or ports never affect each other, so a
 /// caller may pass only those on the ports that have changed.
-pub(super) fn decide(requests: &[Request], policy: &Policy) -> Vec<Verdict> {
+pub(super) fn decide(requests: &[Request], policy: &Policy) -> Vec<ClaimResult> {
     let mut order: Vec<_> = requests.iter().enumerate().collect();
     order.sort_by_key(|(_, request)| rank(request));
-    let mut verdicts = vec![Ok(()); requests.len()];
+    let mut results = vec![Ok(()); requests.len()];
     let mut ports: HashMap<_, Grants<'_>> = HashMap::new();
     for (index, request) in order {
         let Claim {
@@ -128,17 +128,17 @@ pub(super) fn decide(requests: &[Request], policy: &Policy) -> Vec<Verdict> {
             && !address.ip().is_loopback()
             && !matches!(role, Role::Own(_) | Role::Registry)
         {
-            verdicts[index] = Err(Refusal::LocalOnly);
-        } else if let Some(rival) = grants.rival_of(request, policy) {
-            verdicts[index] = Err(Refusal::Taken {
-                owner: Arc::clone(&rival.owner),
-                role: rival.claim.role,
+            results[index] = Err(Refusal::LocalOnly);
+        } else if let Some(conflict) = grants.find_conflict(request, policy) {
+            results[index] = Err(Refusal::Taken {
+                owner: Arc::clone(&conflict.owner),
+                role: conflict.claim.role,
             });
         } else {
             grants.add(request);
         }
     }
-    verdicts
+    results
 }
 
 /// The granted claims on one protocol and port. Thousands of addresses of a pool may share a port, so they
@@ -164,7 +164,7 @@ impl<'a> Grants<'a> {
     }
 
     /// Finds a granted claim that `request` conflicts with.
-    fn rival_of(&self, request: &Request, policy: &Policy) -> Option<&'a Request> {
+    fn find_conflict(&self, request: &Request, policy: &Policy) -> Option<&'a Request> {
         let conflicts = |granted: &&Request| {
             overlap(&granted.claim, &request.claim) && !may_share(granted, request, policy)
         };

@@ -1,4 +1,4 @@
-//! The claims on a node, each with its verdict. No I/O.
+//! The claims on a node, each with its result. No I/O.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -6,11 +6,11 @@ use std::{
     sync::Arc,
 };
 
-use skiff_netns_proxy::{Protocol, Reserved, Ruling};
+use skiff_netns_proxy::{PortDecision, Protocol, Reserved};
 
 use super::{
     claim::{Claim, Role, object_of},
-    rules::{MAX_CLAIMS, Policy, Refusal, Request, Verdict, decide},
+    rules::{ClaimResult, MAX_CLAIMS, Policy, Refusal, Request, decide},
 };
 
 type Port = (Protocol, u16);
@@ -24,19 +24,19 @@ struct Entry {
     request: Request,
     /// `None` for a spare address that was left to another program of the machine. Such an entry takes no
     /// part in decisions.
-    verdict: Option<Verdict>,
+    result: Option<ClaimResult>,
 }
 
 impl Entry {
     fn is_granted(&self) -> bool {
-        self.verdict == Some(Ok(()))
+        self.result == Some(Ok(()))
     }
 }
 
 /// The consequences of the changes since they were last taken.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
-    /// The owners whose verdicts another owner's claims have changed.
+    /// The owners whose results another owner's claims have changed.
     pub affected: BTreeSet<Arc<str>>,
     /// Whether a grant has ended, so that a listener may have to close.
     pub has_revoked: bool,
@@ -192,8 +192,8 @@ impl Table {
                 // A holder under the earlier process comes first, because a claim of this one may have
                 // preceded the news of it.
                 let place = if is_assumed_held { 0 } else { entries.len() };
-                let verdict = Some(Ok(()));
-                entries.insert(place, Entry { request, verdict });
+                let result = Some(Ok(()));
+                entries.insert(place, Entry { request, result });
             }
             if !dropped.is_empty() {
                 self.changes.has_revoked = true;
@@ -206,7 +206,7 @@ impl Table {
         }
     }
 
-    /// Updates the verdicts on a port after a change of the claims of `cause`.
+    /// Updates the results on a port after a change of the claims of `cause`.
     fn decide_port(&mut self, port: Port, cause: &str) {
         let Some(entries) = self.ports.get_mut(&port).filter(|entries| !entries.is_empty()) else {
             self.ports.remove(&port);
@@ -214,20 +214,20 @@ impl Table {
         };
         let mut deciding: Vec<_> = entries
             .iter_mut()
-            .filter(|entry| entry.verdict.is_some())
+            .filter(|entry| entry.result.is_some())
             .collect();
         let requests: Vec<_> = deciding.iter().map(|entry| entry.request.clone()).collect();
-        for (entry, verdict) in deciding.iter_mut().zip(decide(&requests, &self.policy)) {
+        for (entry, result) in deciding.iter_mut().zip(decide(&requests, &self.policy)) {
             let is_of_cause = *entry.request.owner == *cause;
-            if !is_of_cause && entry.verdict.as_ref() != Some(&verdict) {
+            if !is_of_cause && entry.result.as_ref() != Some(&result) {
                 self.changes.affected.insert(Arc::clone(&entry.request.owner));
             }
-            if is_of_cause || entry.request.is_held != verdict.is_ok() {
+            if is_of_cause || entry.request.is_held != result.is_ok() {
                 self.revision += 1;
             }
-            self.changes.has_revoked |= entry.request.is_held && verdict.is_err();
-            entry.request.is_held = verdict.is_ok();
-            entry.verdict = Some(verdict);
+            self.changes.has_revoked |= entry.request.is_held && result.is_err();
+            entry.request.is_held = result.is_ok();
+            entry.result = Some(result);
         }
     }
 
@@ -245,7 +245,7 @@ impl Table {
                     && claim.covers(address.ip())
                     && entry.is_granted()
                 {
-                    entry.verdict = None;
+                    entry.result = None;
                     entry.request.is_held = false;
                     has_ceded = true;
                 }
@@ -274,11 +274,11 @@ impl Table {
         self.owners.get(owner).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the verdict that `claim` would get if `owner` made it now.
+    /// Returns the result that `claim` would get if `owner` made it now.
     pub fn ask(&self, owner: &str, claim: Claim) -> Result<(), Reserved> {
         let others = self
             .entries(port_of(&claim))
-            .filter(|entry| entry.verdict.is_some());
+            .filter(|entry| entry.result.is_some());
         let mut requests: Vec<_> = others.map(|entry| entry.request.clone()).collect();
         let known = requests
             .iter()
@@ -294,28 +294,31 @@ impl Table {
             });
             requests.len() - 1
         });
-        let verdict = decide(&requests, &self.policy).swap_remove(index);
-        verdict.map_err(|refusal| refusal.explain(owner))
+        let result = decide(&requests, &self.policy).swap_remove(index);
+        result.map_err(|refusal| refusal.explain(owner))
     }
 
     /// Rules on a listener of `owner`. One that nothing claims stays closed, and so does a spare one that is
     /// refused.
-    pub fn rule(&self, owner: &str, protocol: Protocol, address: SocketAddr) -> Ruling {
-        let mut ruling = None;
-        for Entry { request, verdict } in self.entries((protocol, address.port())) {
+    pub fn rule(&self, owner: &str, protocol: Protocol, address: SocketAddr) -> PortDecision {
+        let mut decision = None;
+        for Entry { request, result } in self.entries((protocol, address.port())) {
             if *request.owner != *owner || !request.claim.covers(address.ip()) {
                 continue;
             }
-            match verdict {
-                Some(Ok(())) => return Ruling::Granted,
+            match result {
+                Some(Ok(())) => return PortDecision::Granted,
                 Some(Err(refusal)) if request.claim.role != Role::Spare => {
-                    ruling = Some(Ruling::Refused(refusal.explain(owner)))
+                    decision = Some(PortDecision::Refused(refusal.explain(owner)))
                 }
-                _ => ruling = ruling.or(Some(Ruling::Omitted)),
+                _ => decision = decision.or(Some(PortDecision::Omitted)),
             }
         }
         // The listener's claim may be one of those that the namespace had no room for.
-        ruling.unwrap_or_else(|| self.excess(owner).map_or(Ruling::Omitted, Ruling::Refused))
+        decision.unwrap_or_else(|| {
+            self.excess(owner)
+                .map_or(PortDecision::Omitted, PortDecision::Refused)
+        })
     }
 
     /// Returns the granted claims on a TCP port.
@@ -345,7 +348,7 @@ mod tests {
         ports.map(claim).collect()
     }
 
-    fn ruling(table: &Table, owner: &str, last: u8, port: usize) -> Ruling {
+    fn decision(table: &Table, owner: &str, last: u8, port: usize) -> PortDecision {
         let address = SocketAddr::from(([192, 0, 2, last], port.try_into().unwrap()));
         table.rule(owner, Protocol::Tcp, address)
     }
@@ -360,12 +363,12 @@ mod tests {
         table.set("red/wide", wide.clone());
         assert_eq!(table.holdings().count(), 1 + MAX_CLAIMS);
         for (owner, port) in [("blue/web", 20_000), ("red/old", 1), ("red/wide", MAX_CLAIMS)] {
-            assert_eq!(ruling(&table, owner, 1, port), Ruling::Granted);
+            assert_eq!(decision(&table, owner, 1, port), PortDecision::Granted);
         }
         let refusal = table.excess("red/wide").unwrap();
         assert_eq!(
-            ruling(&table, "red/wide", 1, 20_000),
-            Ruling::Refused(refusal.clone())
+            decision(&table, "red/wide", 1, 20_000),
+            PortDecision::Refused(refusal.clone())
         );
         let next = claims(Role::HostPort, 2, 80..81);
         assert_eq!(table.ask("red/pod:hostport", next[0]), Err(refusal));
@@ -376,7 +379,7 @@ mod tests {
         table.set("red/wide", wide.clone());
         assert_eq!(table.revision, revision);
         table.set("red/wide", wide.into_iter().rev().collect());
-        assert_eq!(ruling(&table, "red/wide", 1, 101), Ruling::Granted);
+        assert_eq!(decision(&table, "red/wide", 1, 101), PortDecision::Granted);
 
         table.set("red/wide", Vec::new());
         assert_eq!(table.ask("red/pod:hostport", next[0]), Ok(()));
@@ -394,8 +397,14 @@ mod tests {
             "red/wide",
             [spare, claims(Role::Balancer, 1, 1..MAX_CLAIMS)].concat(),
         );
-        assert_eq!(ruling(&table, "red/wide", 1, MAX_CLAIMS - 1), Ruling::Granted);
-        assert_eq!(ruling(&table, "red/wide", 2, MAX_CLAIMS - 1), Ruling::Omitted);
+        assert_eq!(
+            decision(&table, "red/wide", 1, MAX_CLAIMS - 1),
+            PortDecision::Granted
+        );
+        assert_eq!(
+            decision(&table, "red/wide", 2, MAX_CLAIMS - 1),
+            PortDecision::Omitted
+        );
         assert_eq!(table.excess("red/wide"), None);
     }
 

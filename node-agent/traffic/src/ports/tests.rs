@@ -306,7 +306,7 @@ impl Node {
     fn reached(&self) -> BTreeMap<SocketAddr, String> {
         let mut reached = BTreeMap::new();
         for (name, address) in self.wanted() {
-            if self.ports.rule(&name, Protocol::Tcp, address) != Ruling::Granted {
+            if self.ports.rule(&name, Protocol::Tcp, address) != PortDecision::Granted {
                 continue;
             }
             let is_everywhere = address.ip().is_unspecified();

@@ -252,7 +252,7 @@ impl Opener for NodeDialer {
         if let Some(answer) = self.ask(request).await {
             return answer.map(|connection| self.stream(connection));
         }
-        if identity::of(client).is_some()
+        if identity::from_client(client).is_some()
             && let Some(dialer) = self.in_tunnel()
             && let Some(answer) = dialer.ask(request).await
         {

@@ -10,7 +10,7 @@ use skiff_pod_network::policy::Flow;
 use skiff_protocol::ingress::identity::Identity;
 
 /// Returns the identity of a client that stands for the proxy of Ingresses and Gateways.
-pub(super) fn of(client: SocketAddr) -> Option<Identity> {
+pub(super) fn from_client(client: SocketAddr) -> Option<Identity> {
     match client {
         INGRESS_CLIENT => Some(Identity::Controller),
         AUTH_CLIENT => Some(Identity::AuthUrl),
@@ -21,7 +21,7 @@ pub(super) fn of(client: SocketAddr) -> Option<Identity> {
 
 /// Returns the address by which NetworkPolicies know a client.
 pub(crate) fn policy_address(client: SocketAddr) -> IpAddr {
-    of(client).map_or(client.ip(), Identity::address)
+    from_client(client).map_or(client.ip(), Identity::address)
 }
 
 /// Describes a TCP connection as NetworkPolicies see it.

@@ -139,7 +139,7 @@ impl ClusterDialer {
     ) -> anyhow::Result<Self> {
         Ok(Self {
             network,
-            identity: RwLock::new(Arc::new(Identity::of(kubeconfig)?)),
+            identity: RwLock::new(Arc::new(Identity::from_kubeconfig(kubeconfig)?)),
             peers: RwLock::default(),
             keys: keys::NodeKeys::default(),
             predials: Predials::default(),
@@ -150,7 +150,7 @@ impl ClusterDialer {
 
     /// Switches to the certificate in `kubeconfig`. Open streams are not affected.
     pub fn renew(&self, kubeconfig: &kube::config::Kubeconfig) -> anyhow::Result<()> {
-        *self.identity.write() = Arc::new(Identity::of(kubeconfig)?);
+        *self.identity.write() = Arc::new(Identity::from_kubeconfig(kubeconfig)?);
         for (peer, dialer) in &mut self.peers.write().all {
             *dialer = self.dialer(peer)?;
         }
@@ -317,7 +317,7 @@ impl ClusterDialer {
             let moved = ByteCounts::default();
             // The other node pools the streams of routes and knows nothing of this node's rules, so a stream
             // must end for a new policy to hold.
-            let is_pooled = identity::of(request.client).is_some();
+            let is_pooled = identity::from_client(request.client).is_some();
             let flow = identity::flow(request.client, request.backend);
             tokio::select! {
                 relayed = remote::relay(&backend, Box::new(far), &moved) => relayed?,
@@ -407,7 +407,7 @@ impl Dialer for ClusterDialer {
 
     fn allows(&self, protocol: Protocol, client: SocketAddr, backend: SocketAddr) -> bool {
         // Such a client marks a request that a predecessor has handed over.
-        if identity::of(client).is_some() {
+        if identity::from_client(client).is_some() {
             return self.admits(client, backend);
         }
         Dialer::allows(&*self.network, protocol, client, backend)

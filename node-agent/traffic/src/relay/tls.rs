@@ -47,7 +47,7 @@ pub(super) struct Identity {
 
 impl Identity {
     /// Reads the identity from the node's kubeconfig.
-    pub fn of(kubeconfig: &kube::config::Kubeconfig) -> anyhow::Result<Self> {
+    pub fn from_kubeconfig(kubeconfig: &kube::config::Kubeconfig) -> anyhow::Result<Self> {
         use base64::{Engine as _, prelude::BASE64_STANDARD};
         use secrecy::ExposeSecret as _;
         let cluster = kubeconfig
@@ -265,7 +265,7 @@ impl Identity {
                 "client-key-data": encode(key.serialize_pem()),
             }}],
         });
-        Self::of(&serde_json::from_value(kubeconfig).unwrap()).unwrap()
+        Self::from_kubeconfig(&serde_json::from_value(kubeconfig).unwrap()).unwrap()
     }
 }
 

@@ -280,7 +280,7 @@ impl Node<'_> {
 
     /// Acquires or renews the lease, and announces the address.
     async fn hold(&self, address: Ipv4Addr, current: Option<&Lease>, is_held: bool) -> StepOutcome {
-        match self.network.is_beside(address).await {
+        match self.network.is_on_link(address).await {
             Ok(true) => {}
             Ok(false) => return StepOutcome::Failed(address, None),
             Err(error) => return StepOutcome::Failed(address, Some(chain(&error))),

@@ -12,7 +12,7 @@ use std::{
 
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 use kube::ResourceExt as _;
-use skiff_netns_proxy::{PortGuard as _, Protocol, Proxy, Ruling, namespace_of};
+use skiff_netns_proxy::{PortDecision, PortGuard as _, Protocol, Proxy, namespace_of};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -66,7 +66,7 @@ impl Change {
         if self.failures.is_empty() {
             let excess = ports.excess(&self.outcome.name);
             self.failures
-                .extend(excess.as_ref().map(ListenFailure::of_excess));
+                .extend(excess.as_ref().map(ListenFailure::from_excess));
         }
     }
 }
@@ -227,8 +227,8 @@ impl AppliedState {
             let first = context.config.node_port_addresses.first();
             let address = first.map_or(health::everywhere(port), |ip| (*ip, port).into());
             match context.ports.rule(name, Protocol::Tcp, address) {
-                Ruling::Refused(reserved) => Some((address, reserved.into())),
-                Ruling::Granted | Ruling::Omitted => None,
+                PortDecision::Refused(reserved) => Some((address, reserved.into())),
+                PortDecision::Granted | PortDecision::Omitted => None,
             }
         });
         let granted = if refusal.is_none() { wanted } else { None };

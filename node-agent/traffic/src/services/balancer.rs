@@ -84,7 +84,7 @@ impl Balancers {
         let can_announce = match context.network_now() {
             _ if context.config.rootless || location.is_excluded => false,
             // The announcer reports its own failures, so they are no reason for a second warning.
-            Some(network) => network.is_beside(address).await.unwrap_or(true),
+            Some(network) => network.is_on_link(address).await.unwrap_or(true),
             None => true,
         };
         if !can_announce {

@@ -287,7 +287,7 @@ impl Claimant<'_> {
     fn external_ips(&self, ports: &Ports) -> Vec<Claim> {
         let machine = &self.location.machine;
         let claimed = ports.claimed_addresses(self.name);
-        // The addresses are sifted first, because a Service may list thousands of them and thousands of
+        // The addresses are filtered first, because a Service may list thousands of them and thousands of
         // ports.
         let is_relevant = |ip: &IpAddr| machine.has(*ip) || claimed.contains(&ip.to_canonical());
         let mut claims = at(

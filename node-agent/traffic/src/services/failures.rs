@@ -45,7 +45,7 @@ impl ListenFailure {
     }
 
     /// Describes the claims that a Service's namespace has no room for.
-    pub fn of_excess(refusal: &Reserved) -> Self {
+    pub fn from_excess(refusal: &Reserved) -> Self {
         let message = format!("listen on some ports of the Service: {refusal}");
         Self {
             shared_message: message.clone(),

@@ -90,19 +90,19 @@ pub(super) fn frontends<'a>(
     services: impl Iterator<Item = &'a Service>,
     location: &NodeLocation,
 ) -> Vec<Frontend> {
-    let mut turns: BTreeMap<Option<&str>, usize> = BTreeMap::new();
+    let mut counts: BTreeMap<Option<&str>, usize> = BTreeMap::new();
     let mut seen = BTreeSet::new();
     let mut all = Vec::new();
     for service in services.filter(|service| has_addresses(service, location)) {
-        let turn = turns.entry(service.metadata.namespace.as_deref()).or_default();
-        for frontend in of_service(service, location, MAX_FRONTENDS - *turn) {
+        let count = counts.entry(service.metadata.namespace.as_deref()).or_default();
+        for frontend in service_frontends(service, location, MAX_FRONTENDS - *count) {
             if seen.insert((frontend.protocol, frontend.address)) {
-                all.push((*turn, all.len(), frontend));
-                *turn += 1;
+                all.push((*count, all.len(), frontend));
+                *count += 1;
             }
         }
     }
-    all.sort_by_key(|(turn, ..)| *turn);
+    all.sort_by_key(|(count, ..)| *count);
     all.truncate(MAX_FRONTENDS);
     all.sort_by_key(|(_, position, _)| *position);
     all.into_iter().map(|(.., frontend)| frontend).collect()
@@ -110,7 +110,7 @@ pub(super) fn frontends<'a>(
 
 /// Returns up to `limit` frontends of a Service. The API accepts any address in a status, so those that
 /// `externalIPs` may not name are left out here.
-fn of_service(service: &Service, location: &NodeLocation, limit: usize) -> Vec<Frontend> {
+fn service_frontends(service: &Service, location: &NodeLocation, limit: usize) -> Vec<Frontend> {
     let cluster_ips = service.cluster_ips();
     let clients = convert::client_ranges(service).map(Arc::from);
     let listening = match &location.node_port_addresses[..] {

@@ -150,7 +150,7 @@ struct Plan {
 impl Plan {
     /// Returns the redirects of one pod. The first that matches applies, so an external IP yields to a load
     /// balancer.
-    fn of_pod(&self, pod: PodAddress) -> Vec<Redirect> {
+    fn for_pod(&self, pod: PodAddress) -> Vec<Redirect> {
         let balancers = self
             .frontends
             .iter()
@@ -175,9 +175,9 @@ async fn update_pod(
             return None;
         }
         if plan.is_none() {
-            *plan = of_namespace(context, network, table, &namespace);
+            *plan = plan_namespace(context, network, table, &namespace);
         }
-        plan.as_ref().map(|plan| plan.of_pod(address))
+        plan.as_ref().map(|plan| plan.for_pod(address))
     };
     let outcome = network.set_redirects(address.v4.into(), wanted).await;
     if let Err(error) = &outcome {
@@ -190,7 +190,7 @@ async fn update_pod(
 }
 
 /// Returns `None` until the Services and the nodes are known. Meanwhile a pod keeps its redirects.
-fn of_namespace(context: &Context, network: &PodNetwork, table: &Table, namespace: &str) -> Option<Plan> {
+fn plan_namespace(context: &Context, network: &PodNetwork, table: &Table, namespace: &str) -> Option<Plan> {
     let frontends = table.redirects.frontends.borrow().clone()?;
     let services = table.in_namespace(namespace, has_external_ips);
     if services.is_empty() && frontends.is_empty() {
@@ -198,7 +198,9 @@ fn of_namespace(context: &Context, network: &PodNetwork, table: &Table, namespac
     }
     let is_free = free_addresses(context, network)?;
     let frontends = frontends.iter().filter(|frontend| is_free(frontend.address.ip()));
-    let external_ips = services.iter().flat_map(|service| of_service(service, &is_free));
+    let external_ips = services
+        .iter()
+        .flat_map(|service| service_redirects(service, &is_free));
     Some(Plan {
         frontends: frontends.cloned().collect(),
         external_ips: external_ips.take(MAX_REDIRECTS).collect(),
@@ -223,7 +225,7 @@ fn has_external_ips(service: &Service) -> bool {
     convert::external_ips(service).next().is_some()
 }
 
-fn of_service<'a>(
+fn service_redirects<'a>(
     service: &'a Service,
     is_free: &'a impl Fn(IpAddr) -> bool,
 ) -> impl Iterator<Item = Redirect> {

@@ -137,7 +137,7 @@ pub(super) fn resolve(cache: &ServiceCache, name: &str, has_udp: bool, proxy: &P
         Some(family) if family == "IPv6" => Ipv6Addr::UNSPECIFIED.into(),
         _ => Ipv4Addr::UNSPECIFIED.into(),
     };
-    let slices = convert::of_family(&cache.known_slices_of(name), family);
+    let slices = convert::with_family(&cache.known_slices_of(name), family);
     let ports = spec.ports.as_deref().unwrap_or_default();
     let endpoints = convert::Endpoints::new(ports.len(), &slices, convert::Reach::Routes(&cache.location));
     let ports = ports.iter().enumerate().filter(|(_, port)| {

@@ -14,7 +14,7 @@ use http::{Request, header::CONTENT_TYPE};
 use kube::Client;
 use skiff_netns_proxy::{
     Proxy,
-    hold::{Demand, Verdict},
+    hold::{Demand, WakeReply},
 };
 use skiff_protocol::sleep::{self as protocol, WAKE_PATH};
 use skiff_tasks::shares::{Limiter, Limits};
@@ -77,7 +77,7 @@ fn enqueue(queue: &mut VecDeque<Demand>, demand: Demand) {
 /// Posts `first`, and returns those of `rest` that still need a request.
 ///
 /// Only a denial depends on the client, since policies apply again when a held client dials. Later demands
-/// never share a verdict: the Service may have gone back to sleep.
+/// never share a reply: the Service may have gone back to sleep.
 async fn round(
     client: &Client,
     permits: &Limiter,
@@ -87,27 +87,27 @@ async fn round(
     let key = (first.service.clone(), first.port);
     let namespace = first.service.split('/').next().unwrap_or_default();
     let permit = permits.acquire(namespace).await;
-    let verdict = timeout(REQUEST_TIMEOUT, post(client, &first))
+    let reply = timeout(REQUEST_TIMEOUT, post(client, &first))
         .await
         .ok()
         .flatten();
     drop(permit);
-    match verdict {
-        Some(Verdict::Denied) => first.answer(Verdict::Denied),
-        Some(verdict) => {
+    match reply {
+        Some(WakeReply::Denied) => first.answer(WakeReply::Denied),
+        Some(reply) => {
             for demand in rest.drain(..).chain([first]) {
-                demand.answer(verdict);
+                demand.answer(reply);
             }
         }
         None => rest.clear(),
     }
-    let is_denied = verdict == Some(Verdict::Denied);
+    let is_denied = reply == Some(WakeReply::Denied);
     sleep(if is_denied { DENIAL_PAUSE } else { PAUSE }).await;
     (key, rest)
 }
 
-/// Posts a demand, and returns the verdict; `None` for any failure, such as during an election.
-async fn post(client: &Client, demand: &Demand) -> Option<Verdict> {
+/// Posts a demand, and returns the reply; `None` for any failure, such as during an election.
+async fn post(client: &Client, demand: &Demand) -> Option<WakeReply> {
     let service = &demand.service;
     let (namespace, name) = service.split_once('/')?;
     let body = protocol::Demand {
@@ -117,13 +117,13 @@ async fn post(client: &Client, demand: &Demand) -> Option<Verdict> {
         client: demand.client.map(policy_address),
     };
     let request = Request::post(WAKE_PATH).header(CONTENT_TYPE, "application/json");
-    let verdict = client
+    let reply = client
         .request(request.body(serde_json::to_vec(&body).ok()?).ok()?)
         .await;
-    debug!(service, ?verdict, "posted a demand");
-    Some(match verdict.ok()? {
-        protocol::Verdict::Hold => Verdict::Hold,
-        protocol::Verdict::Denied => Verdict::Denied,
-        protocol::Verdict::Unavailable { .. } => Verdict::Unavailable,
+    debug!(service, ?reply, "posted a demand");
+    Some(match reply.ok()? {
+        protocol::Verdict::Hold => WakeReply::Hold,
+        protocol::Verdict::Denied => WakeReply::Denied,
+        protocol::Verdict::Unavailable { .. } => WakeReply::Unavailable,
     })
 }

@@ -26,7 +26,7 @@ use kube::ResourceExt as _;
 use parking_lot::Mutex;
 use skiff_netns_proxy::{
     Proxy,
-    hold::{self, Gate, Via, Visit},
+    hold::{self, ActivityGuard, Gate, Via},
 };
 use skiff_protocol::sleep::{CONDITION, FOOTPRINT, Reason, Settings, WITHDRAWAL};
 use tokio::{
@@ -203,7 +203,7 @@ impl Sleepers {
 
     /// Counts a connection that bypasses the proxies, for each Service that has this pod and port as an
     /// endpoint.
-    pub fn visit(&self, namespace: &str, pod: &str, port: u16) -> Vec<Visit> {
+    pub fn keep_awake(&self, namespace: &str, pod: &str, port: u16) -> Vec<ActivityGuard> {
         let services = self.services.borrow();
         let prefix = format!("{namespace}/");
         let target = (pod.to_owned(), port.into());

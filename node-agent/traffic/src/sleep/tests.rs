@@ -73,7 +73,7 @@ impl Node {
         }
     }
 
-    /// Answers demands with a status and a verdict, or never. `answer` also gets the number of earlier
+    /// Answers demands with a status and a reply, or never. `answer` also gets the number of earlier
     /// requests.
     fn serve(&self, answer: fn(Demand, usize) -> Option<(u16, &'static str)>) -> Arc<AtomicUsize> {
         let requests = Arc::<AtomicUsize>::default();
@@ -82,12 +82,10 @@ impl Node {
             let earlier = counter.fetch_add(1, SeqCst);
             async move {
                 let body = request.into_body().collect_bytes().await.unwrap();
-                let Some((status, verdict)) = answer(serde_json::from_slice(&body).unwrap(), earlier) else {
+                let Some((status, reply)) = answer(serde_json::from_slice(&body).unwrap(), earlier) else {
                     return pending().await;
                 };
-                let body = json!({"verdict": verdict, "message": ""})
-                    .to_string()
-                    .into_bytes();
+                let body = json!({"verdict": reply, "message": ""}).to_string().into_bytes();
                 Ok::<_, Infallible>(Response::builder().status(status).body(Body::from(body)).unwrap())
             }
         });
@@ -183,7 +181,7 @@ async fn a_port_forward_to_an_endpoint_is_activity_also_during_a_withdrawal() {
     node.apply("n/web", &[&slice("", &["web-0"])]);
     node.apply("n/web", &[&slice("a", &[])]);
     for (namespace, port, counts) in [("n", 8080, true), ("n", 9090, false), ("m", 8080, false)] {
-        let _visits = node.sleepers.visit(namespace, "web-0", port);
+        let _guards = node.sleepers.keep_awake(namespace, "web-0", port);
         assert_eq!(node.ask(None, ready(())).await.idle_millis.is_none(), counts);
     }
 }

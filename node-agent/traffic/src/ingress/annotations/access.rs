@@ -181,7 +181,7 @@ fn url(text: &str) -> Result<(AuthServer, Option<AuthHost>, Template), Invalid> 
         .or((parsed.host() == authority).then_some(default_port))
         .ok_or_else(invalid)?;
     let host = parsed.host().trim_matches(['[', ']']).to_ascii_lowercase();
-    // This check only gives a clear event. Every address gets a verdict before the proxy dials it.
+    // This check only gives a clear event. Every address is checked before the proxy dials it.
     if host == "localhost" || host.parse().is_ok_and(|address| !is_permitted_outside(address)) {
         return Err(Invalid::Expected(
             "a server that has no loopback or link-local address",

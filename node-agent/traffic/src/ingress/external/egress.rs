@@ -80,7 +80,7 @@ fn tcp_ports(port: &NetworkPolicyPort) -> Option<RangeInclusive<u16>> {
 }
 
 impl Rule {
-    fn of(rule: NetworkPolicyEgressRule, namespace: &str) -> Self {
+    fn new(rule: NetworkPolicyEgressRule, namespace: &str) -> Self {
         let peers = rule.to.unwrap_or_default();
         let ports = rule.ports.unwrap_or_default();
         let mut rule = Self {
@@ -140,7 +140,7 @@ impl Rule {
 
 impl Policy {
     /// Returns `None` for a policy that does not restrict egress.
-    pub fn of(policy: NetworkPolicy) -> Option<Self> {
+    pub fn new(policy: NetworkPolicy) -> Option<Self> {
         let namespace = policy.metadata.namespace?;
         let spec = policy.spec?;
         if !spec.policy_types.iter().flatten().any(|kind| kind == "Egress") {
@@ -149,7 +149,7 @@ impl Policy {
         let rules = spec.egress.into_iter().flatten();
         Some(Self {
             selects_all: is_empty(spec.pod_selector.as_ref()),
-            rules: rules.map(|rule| Rule::of(rule, &namespace)).collect(),
+            rules: rules.map(|rule| Rule::new(rule, &namespace)).collect(),
             namespace,
             name: policy.metadata.name.unwrap_or_default(),
         })

@@ -1,4 +1,4 @@
-//! Keeps the verdict of each ExternalName current.
+//! Keeps the backends of each ExternalName current.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -11,7 +11,7 @@ use skiff_protocol::names::cluster_dns::service_of;
 use super::{
     ExternalName, Purpose,
     lookup::{Answer, Lookup, Lookups},
-    verdict::{Fault, Restrictions},
+    restrictions::{Fault, Restrictions},
 };
 use crate::services::subscription::{ResolvedService, Services};
 
@@ -34,14 +34,14 @@ struct Entry {
     service: Option<(String, bool)>,
     is_excess: bool,
     lookup: Option<Lookup>,
-    /// The destination that `verdict` is about; `None` if a new verdict is due.
-    judged: Option<Destination>,
-    /// The verdict that the proxy has; `None` before the first one.
-    verdict: Option<Verdict>,
+    /// The destination that `result` is about; `None` if a new result is due.
+    evaluated: Option<Destination>,
+    /// The result that the proxy has; `None` before the first one.
+    result: Option<GroupResult>,
 }
 
 /// A group, or the reason why it is empty; `Err(None)` while an input is missing.
-type Verdict = Result<BackendGroup, Option<Fault>>;
+type GroupResult = Result<BackendGroup, Option<Fault>>;
 
 /// The current meaning of a name.
 enum Destination {
@@ -98,7 +98,7 @@ impl Entry {
         }
     }
 
-    fn judge(&self, destination: &Destination, restrictions: Option<&Restrictions>) -> Verdict {
+    fn evaluate(&self, destination: &Destination, restrictions: Option<&Restrictions>) -> GroupResult {
         if self.is_excess {
             return Err(Some(Fault::TooMany));
         }
@@ -143,8 +143,8 @@ impl ExternalGroups {
                 },
                 is_excess,
                 lookup: None,
-                judged: None,
-                verdict: None,
+                evaluated: None,
+                result: None,
             });
             self.entries.insert(group.clone(), entry);
         }
@@ -155,28 +155,28 @@ impl ExternalGroups {
         if self.restrictions != restrictions {
             self.restrictions = restrictions;
             for entry in self.entries.values_mut() {
-                entry.judged = None;
+                entry.evaluated = None;
             }
         }
     }
 
-    /// Returns the groups whose verdict has changed, by their names.
+    /// Returns the groups whose result has changed, by their names.
     pub fn update(&mut self, services: &Services) -> Vec<(String, BackendGroup, Reach)> {
         let mut changed = Vec::new();
         for (group, entry) in &mut self.entries {
             let destination = entry.destination(services, &self.lookups);
             if entry
-                .judged
+                .evaluated
                 .as_ref()
-                .is_some_and(|judged| judged.is_same(&destination))
+                .is_some_and(|evaluated| evaluated.is_same(&destination))
             {
                 continue;
             }
-            let verdict = entry.judge(&destination, self.restrictions.as_ref());
-            entry.judged = Some(destination);
-            if entry.verdict.as_ref() != Some(&verdict) {
-                changed.push((group.clone(), verdict.clone().unwrap_or_default(), entry.reach()));
-                entry.verdict = Some(verdict);
+            let result = entry.evaluate(&destination, self.restrictions.as_ref());
+            entry.evaluated = Some(destination);
+            if entry.result.as_ref() != Some(&result) {
+                changed.push((group.clone(), result.clone().unwrap_or_default(), entry.reach()));
+                entry.result = Some(result);
             }
         }
         changed
@@ -201,11 +201,11 @@ impl ExternalGroups {
     pub fn are_settled(&self) -> bool {
         self.entries
             .values()
-            .all(|entry| matches!(entry.verdict, Some(Ok(_) | Err(Some(_)))))
+            .all(|entry| matches!(entry.result, Some(Ok(_) | Err(Some(_)))))
     }
 
     pub fn fault(&self, group: &str) -> Option<Fault> {
-        let verdict = self.entries.get(group)?.verdict.as_ref()?;
-        verdict.as_ref().err()?.clone()
+        let result = self.entries.get(group)?.result.as_ref()?;
+        result.as_ref().err()?.clone()
     }
 }

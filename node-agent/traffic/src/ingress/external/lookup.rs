@@ -44,7 +44,7 @@ pub(super) fn ask_system(host: &str) -> BTreeSet<IpAddr> {
 #[derive(Clone)]
 pub(super) struct Lookups {
     resolver: Resolver,
-    turns: Limiter,
+    limiter: Limiter,
     /// Notified when an answer has changed.
     pub answered: Arc<Notify>,
 }
@@ -66,7 +66,7 @@ impl Lookups {
     pub fn new(resolver: Resolver) -> Self {
         Self {
             resolver,
-            turns: Limiter::new(LOOKUPS),
+            limiter: Limiter::new(LOOKUPS),
             answered: Arc::default(),
         }
     }
@@ -85,12 +85,12 @@ impl Lookups {
     async fn follow(self, namespace: String, host: String, answer: Arc<Mutex<Option<Answer>>>) {
         let mut kept_until = Instant::now();
         loop {
-            let turn = self.turns.acquire(&namespace).await;
+            let permit = self.limiter.acquire(&namespace).await;
             let resolver = Arc::clone(&self.resolver);
             let host = host.clone();
             let lookup = spawn_blocking(move || {
-                // The thread holds the turn, because it outlives an aborted task.
-                let _turn = turn;
+                // The thread holds the permit, because it outlives an aborted task.
+                let _permit = permit;
                 resolver(&host)
             });
             // A lookup that has panicked counts as failed.

@@ -3,19 +3,19 @@
 //!
 //! ```text
 //! a Service's name ─► its endpoints ─┐
-//! any other name ───► lookup ────────┴─► verdict (nodes, cluster ranges, egress) ─► a group of the proxy
+//! any other name ───► lookup ────────┴─► checks (nodes, cluster ranges, egress) ─► a group of the proxy
 //! ```
 //!
 //! The proxy dials from the node, on behalf of a tenant who chooses the name and its DNS answers. So it never
-//! sees the name, only the addresses that have passed the verdict. The group of another namespace's
+//! sees the name, only the addresses that have passed the checks. The group of another namespace's
 //! Service is foreign, so that a policy which admits the ingress controller does not admit it.
 
 mod egress;
 mod groups;
 mod lookup;
+mod restrictions;
 #[cfg(test)]
 mod tests;
-mod verdict;
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -36,7 +36,7 @@ use self::{
     egress::{Egress, Policy},
     groups::ExternalGroups,
     lookup::Lookups,
-    verdict::Restrictions,
+    restrictions::Restrictions,
 };
 use super::translate::{MAX_PROBLEMS, Plan};
 use crate::{
@@ -88,7 +88,7 @@ impl Watches {
         address_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
             policies: Mirror::all(context.node.client.clone(), |policy| {
-                Policy::of(policy).map(Arc::new)
+                Policy::new(policy).map(Arc::new)
             }),
             nodes: context.nodes.subscribe(),
             services: context.service_addresses.subscribe(),

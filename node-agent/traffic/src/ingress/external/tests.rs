@@ -8,7 +8,7 @@ use skiff_ingress::{BackendGroup, Reach};
 use skiff_netns_proxy::Backend;
 use tokio::time::{Instant, timeout};
 
-use super::{groups::MAX_GROUPS, verdict::Fault, *};
+use super::{groups::MAX_GROUPS, restrictions::Fault, *};
 use crate::services::subscription::ResolvedService;
 
 const OUTSIDE: &str = "203.0.113.7";
@@ -25,7 +25,7 @@ fn restrictions(specs: &[Value]) -> Restrictions {
     let mut egress = HashMap::<_, Egress>::new();
     for spec in specs {
         let policy = from_value(json!({"metadata": {"namespace": "a", "name": "p"}, "spec": spec})).unwrap();
-        if let Some(policy) = Policy::of(policy) {
+        if let Some(policy) = Policy::new(policy) {
             egress.entry("a".to_owned()).or_default().add(&Arc::new(policy));
         }
     }
@@ -81,45 +81,45 @@ fn a_name_leads_to_no_node_pod_or_cluster_ip() {
     let hosts = "127.0.0.1 127.9.9.9 0.0.0.0 :: ::1 ::ffff:127.0.0.1 ::127.0.0.1 169.254.169.254 fe80::1 100.100.100.200 fd00:ec2::254 \
                  192.0.2.1 ::ffff:192.0.2.1 2001:db8::1";
     let cluster = "10.42.1.2 ::ffff:10.42.1.2 fd42::5 10.50.0.2 10.43.0.1";
-    let verdict = |answer: &str| {
+    let result = |answer: &str| {
         restrictions(&[])
             .outside(&name("x"), &addresses(answer))
             .map(dialled)
     };
     for (texts, fault) in [(hosts, Fault::Host), (cluster, Fault::Cluster)] {
         for text in texts.split_whitespace() {
-            assert_eq!(verdict(text), Err(fault.clone()), "{text}");
+            assert_eq!(result(text), Err(fault.clone()), "{text}");
         }
     }
     assert_eq!(
-        verdict(&format!("{hosts} {cluster} {OUTSIDE}")),
+        result(&format!("{hosts} {cluster} {OUTSIDE}")),
         Ok(format!("{OUTSIDE}:80"))
     );
-    assert_eq!(verdict(""), Err(Fault::NotResolved));
+    assert_eq!(result(""), Err(Fault::NotResolved));
 }
 
 #[test]
 fn the_name_of_a_service_leads_to_its_endpoints_except_those_on_a_node() {
-    let verdict = |service| {
+    let result = |service| {
         restrictions(&[])
             .service(&name("x"), "b/web", &service)
             .map(dialled)
     };
     assert_eq!(
-        verdict(service("10.42.1.2 192.0.2.1")),
+        result(service("10.42.1.2 192.0.2.1")),
         Ok("10.42.1.2:8080".into())
     );
-    assert_eq!(verdict(service("192.0.2.1")), Err(Fault::Host));
-    assert_eq!(verdict(service("10.43.0.1")), Err(Fault::Cluster));
+    assert_eq!(result(service("192.0.2.1")), Err(Fault::Host));
+    assert_eq!(result(service("10.43.0.1")), Err(Fault::Cluster));
     assert_eq!(
-        verdict(ResolvedService::Restricted("x".into())),
+        result(ResolvedService::Restricted("x".into())),
         Err(Fault::Restricted)
     );
     assert_eq!(
-        verdict(ResolvedService::ExternalName("x".into(), vec![])),
+        result(ResolvedService::ExternalName("x".into(), vec![])),
         Err(Fault::Chained)
     );
-    assert_eq!(verdict(ResolvedService::Ports(vec![])), Err(Fault::NoService));
+    assert_eq!(result(ResolvedService::Ports(vec![])), Err(Fault::NoService));
 }
 
 #[test]
@@ -218,7 +218,7 @@ impl Fixture {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_new_answer_and_restriction_gets_a_new_verdict() {
+async fn every_new_answer_and_restriction_is_checked_again() {
     const HOST: &str = "nas.example.test";
     let mut fixture = Fixture::new(&[HOST]);
     let open = [format!("{OUTSIDE}:80")];
@@ -305,22 +305,19 @@ fn auth_server(host: &str) -> ExternalName {
 #[test]
 fn an_authentication_server_may_be_at_a_node_and_obeys_egress_policies() {
     let server = auth_server("x");
-    let verdict = |specs: &[Value], address: &str| {
+    let result = |specs: &[Value], address: &str| {
         restrictions(specs)
             .outside(&server, &addresses(address))
             .map(dialled)
     };
-    assert_eq!(verdict(&[], "192.0.2.1"), Ok("192.0.2.1:80".into()));
-    assert_eq!(verdict(&[], "127.0.0.1"), Err(Fault::Host));
-    assert_eq!(verdict(&[], "10.42.1.2"), Err(Fault::Cluster));
+    assert_eq!(result(&[], "192.0.2.1"), Ok("192.0.2.1:80".into()));
+    assert_eq!(result(&[], "127.0.0.1"), Err(Fault::Host));
+    assert_eq!(result(&[], "10.42.1.2"), Err(Fault::Cluster));
 
     let rule = json!({"to": [{"ipBlock": {"cidr": "203.0.113.7/32"}}], "ports": [{"port": 80}]});
     let remedy = format!("add the egress rule {rule} to NetworkPolicy p");
-    assert_eq!(
-        verdict(&[for_all(json!([]))], OUTSIDE),
-        Err(Fault::Egress(remedy))
-    );
-    assert!(verdict(&[for_all(json!([rule]))], OUTSIDE).is_ok());
+    assert_eq!(result(&[for_all(json!([]))], OUTSIDE), Err(Fault::Egress(remedy)));
+    assert!(result(&[for_all(json!([rule]))], OUTSIDE).is_ok());
 }
 
 #[tokio::test(start_paused = true)]

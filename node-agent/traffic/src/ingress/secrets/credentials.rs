@@ -17,7 +17,7 @@ pub(in crate::ingress) struct Credentials {
 }
 
 impl Credentials {
-    pub fn of(secret: &Secret) -> Self {
+    pub fn parse(secret: &Secret) -> Self {
         let data = |key: &str| Some(&secret.data.as_ref()?.get(key)?.0[..]);
         let lines = secret.data.iter().flatten().flat_map(|(user, hash)| {
             let hash = hash

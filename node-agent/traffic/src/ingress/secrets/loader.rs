@@ -188,7 +188,7 @@ impl Loader {
             )
         } else if key.ends_with(CREDENTIALS) {
             self.set_size(key, size);
-            return SecretState::Credentials(Credentials::of(secret));
+            return SecretState::Credentials(Credentials::parse(secret));
         } else {
             match Certificate::from_pem(data("tls.crt"), data("tls.key")) {
                 Ok(certificate) => {

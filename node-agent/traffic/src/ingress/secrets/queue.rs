@@ -8,14 +8,14 @@ use skiff_tasks::shares::{Limits, Turns};
 
 /// A queue that holds each `namespace/name` at most once.
 pub(super) struct Queue {
-    turns: Turns<String>,
+    fair_queue: Turns<String>,
     queued: HashSet<String>,
 }
 
 impl Default for Queue {
     fn default() -> Self {
         Self {
-            turns: Turns::new(Limits::new(1)),
+            fair_queue: Turns::new(Limits::new(1)),
             queued: HashSet::new(),
         }
     }
@@ -24,13 +24,13 @@ impl Default for Queue {
 impl Queue {
     pub fn push(&mut self, key: &str) {
         if self.queued.insert(key.to_owned()) {
-            self.turns.push(namespace_of(key), key.to_owned());
+            self.fair_queue.push(namespace_of(key), key.to_owned());
         }
     }
 
     pub fn pop(&mut self) -> Option<String> {
-        let (namespace, key) = self.turns.start()?;
-        self.turns.finish(&namespace);
+        let (namespace, key) = self.fair_queue.start()?;
+        self.fair_queue.finish(&namespace);
         self.queued.remove(&key);
         Some(key)
     }
@@ -38,6 +38,6 @@ impl Queue {
     /// Removes the keys that `keep` rejects, and keeps the order of the others.
     pub fn retain(&mut self, keep: impl Fn(&str) -> bool) {
         self.queued.retain(|key| keep(key));
-        self.turns.retain(|key| keep(key));
+        self.fair_queue.retain(|key| keep(key));
     }
 }

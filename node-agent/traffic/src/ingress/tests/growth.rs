@@ -74,7 +74,7 @@ fn an_ingress_with_its_references_costs_what_its_size_suggests() {
             let resolved = Arc::new(ResolvedService::Ports(ports.collect()));
             let services: Services = [("tenant/shared".to_owned(), resolved)].into();
             let secret = objects.one("Secret");
-            let credentials = meter.measure("credentials", || Credentials::of(&secret));
+            let credentials = meter.measure("credentials", || Credentials::parse(&secret));
             let key = secrets::credentials_key("tenant/shared".to_owned());
             let secrets = BTreeMap::from([
                 (key, SecretState::Credentials(credentials)),
@@ -85,7 +85,7 @@ fn an_ingress_with_its_references_costs_what_its_size_suggests() {
                 Chain(Middleware::of("tenant", &middleware["spec"]))
             });
             let read = |ingress| {
-                let source = Source::of(ingress);
+                let source = Source::new(ingress);
                 let named = source.middlewares.as_ref().map_or("", |named| &named.annotation);
                 Arc::new(source.with_middlewares(&traefik::resolve(&chain, "tenant", named)))
             };

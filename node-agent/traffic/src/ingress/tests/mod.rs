@@ -31,7 +31,7 @@ fn annotated(key: &str, year: u32, annotations: Value, spec: Value) -> Source {
     let (namespace, name) = key.split_once('/').unwrap();
     let metadata = json!({"namespace": namespace, "name": name, "uid": key, "annotations": annotations,
         "creationTimestamp": format!("{year}-01-01T00:00:00Z")});
-    Source::of(serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap())
+    Source::new(serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap())
 }
 
 fn backend(service: &str, port: Value) -> Value {
@@ -109,7 +109,7 @@ fn classes() -> class::Classes {
     let nginx = json!({"metadata": {"annotations": {"skiff.dev/defaults": "ingress-nginx"}}});
     [(
         "nginx".to_owned(),
-        class::of(serde_json::from_value(nginx).unwrap()),
+        class::summarize(serde_json::from_value(nginx).unwrap()),
     )]
     .into()
 }

@@ -37,7 +37,7 @@ pub(super) struct PortIndex<'a> {
 }
 
 impl<'a> PortIndex<'a> {
-    fn of(ports: impl Iterator<Item = &'a ServicePort>) -> Self {
+    fn new(ports: impl Iterator<Item = &'a ServicePort>) -> Self {
         let mut index = Self::default();
         for port in ports {
             index.by_number.entry(port.port).or_insert(port);
@@ -146,7 +146,7 @@ impl<'a> Translator<'a> {
         let (key, service) = services.get_key_value(key).ok_or(ResolveFailure::Unavailable)?;
         let found = match &**service {
             ResolvedService::Ports(ports) => {
-                let index = || PortIndex::of(ports.iter().map(|(port, _)| port));
+                let index = || PortIndex::new(ports.iter().map(|(port, _)| port));
                 find(self.ports.entry(key).or_insert_with(index)).map(Cow::Borrowed)
             }
             ResolvedService::ExternalName(_, ports) => {
@@ -157,7 +157,7 @@ impl<'a> Translator<'a> {
                         ..ServicePort::default()
                     })
                 };
-                let index = || PortIndex::of(ports.iter());
+                let index = || PortIndex::new(ports.iter());
                 let listed = find(self.ports.entry(key).or_insert_with(index)).map(Cow::Borrowed);
                 match wanted_name {
                     Some(_) => listed,

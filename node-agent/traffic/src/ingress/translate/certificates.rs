@@ -12,7 +12,7 @@ use super::{Translator, describe, owners::wildcard_of};
 use crate::ingress::{
     certificate::NamedCertificate,
     secrets::SecretState,
-    source::{Source, Standing},
+    source::{ClaimRank, Source},
 };
 
 /// The certificate for a host that would otherwise get the certificate of a namespace that came later.
@@ -55,7 +55,7 @@ impl<'a> Translator<'a> {
             if offer.is_guess && providers.contains_key(&offer.host) {
                 continue;
             }
-            if let Some(winner) = self.certificate_rival(&providers, &offer) {
+            if let Some(winner) = self.certificate_conflict(&providers, &offer) {
                 if conflicting.insert((&ingress.uid, secret)) {
                     let message = format!(
                         "Secret {secret:?} is not used for {}, whose certificate belongs to Ingress {}",
@@ -123,7 +123,7 @@ impl<'a> Translator<'a> {
     }
 
     /// Returns the Ingress that keeps an offer from being used.
-    fn certificate_rival(&self, providers: &Providers<'a>, offer: &Offer<'a>) -> Option<&'a Source> {
+    fn certificate_conflict(&self, providers: &Providers<'a>, offer: &Offer<'a>) -> Option<&'a Source> {
         let is_foreign = |other: &&Source| other.namespace != offer.ingress.namespace;
         let owner = self.owners.get_or_wildcard(&offer.host)?;
         // An exact name would replace the certificate of a wildcard that was claimed before it.
@@ -156,8 +156,8 @@ impl<'a> Translator<'a> {
                 let Some(&(ingress, secret, certificate)) = providers.get(&broader) else {
                     continue;
                 };
-                let standing = match broader {
-                    Host::Any => Some(ingress.standing(Claim::DefaultCertificate)),
+                let claim_rank = match broader {
+                    Host::Any => Some(ingress.claim_rank(Claim::DefaultCertificate)),
                     _ => self.owners.get(&broader),
                 };
                 // Sharing a host lets another namespace provide a missing certificate, but not replace the
@@ -167,8 +167,8 @@ impl<'a> Translator<'a> {
                         .get(&Host::Any)
                         .is_some_and(|(other, ..)| other.namespace == owner.ingress.namespace);
                 let yields =
-                    |late: Standing<'_>| late.yields_to(owner.ingress) || late.is_late && replaces_default;
-                if !standing.is_some_and(|late| yields(late) && owner.order() < late.order()) {
+                    |late: ClaimRank<'_>| late.yields_to(owner.ingress) || late.is_late && replaces_default;
+                if !claim_rank.is_some_and(|late| yields(late) && owner.order() < late.order()) {
                     permitted = Some(certificate);
                     break;
                 }

@@ -3,7 +3,7 @@
 //! Terms:
 //! - A *claim* is an Ingress's use of a host, path or certificate. It is *late* if another namespace had
 //!   named an overlapping host.
-//! - A *standing* is the seniority of one claim.
+//! - A *claim rank* is the seniority of one claim.
 //! - A *tenant* is a namespace, or several whose routes compete by their paths on one host. A *guest* does
 //!   not own the host.
 //! - A *closed* route answers 403, because an access rule cannot be honoured or would be evaded.

@@ -5,11 +5,11 @@ use std::collections::{HashMap, HashSet};
 use skiff_ingress::Host;
 use skiff_protocol::ingress::claims::Claim;
 
-use crate::ingress::source::{Source, Standing};
+use crate::ingress::source::{ClaimRank, Source};
 
 /// The first claim on each host.
 pub(super) struct Owners<'a> {
-    hosts: HashMap<Host, Standing<'a>>,
+    hosts: HashMap<Host, ClaimRank<'a>>,
     /// Each host with the namespaces that have a route for it.
     routed: HashSet<(Host, &'a str)>,
 }
@@ -20,7 +20,7 @@ impl<'a> Owners<'a> {
         let mut routed = HashSet::new();
         for ingress in ingresses {
             let hosts = ingress.claimed_hosts();
-            claims.extend(hosts.map(|host| (ingress.standing(Claim::Host(host)), Host::parse(host))));
+            claims.extend(hosts.map(|host| (ingress.claim_rank(Claim::Host(host)), Host::parse(host))));
             let served = ingress.routes().into_iter().map(|route| route.host);
             // An access rule gives each restricted host a route that answers 403, if the host has no other.
             let closed = ingress
@@ -33,35 +33,35 @@ impl<'a> Owners<'a> {
                     .map(|host| (host, ingress.namespace.as_str())),
             );
         }
-        claims.sort_by_key(|(standing, _)| standing.order());
+        claims.sort_by_key(|(claim_rank, _)| claim_rank.order());
         let mut owners = Self {
             hosts: HashMap::new(),
             routed,
         };
-        for (standing, host) in claims {
+        for (claim_rank, host) in claims {
             // A name with routes of its own would hide the routes by which the owner of its wildcard serves
             // it.
             let is_taken = wildcard_of(&host).is_some_and(|wildcard| {
                 owners.get(&wildcard).is_some_and(|owner| {
                     let mut serving = [wildcard, Host::Any].into_iter();
-                    standing.yields_to(owner.ingress)
+                    claim_rank.yields_to(owner.ingress)
                         && serving.any(|host| owners.has_routes(owner.ingress, host))
                 })
             });
             if !is_taken {
-                owners.hosts.entry(host).or_insert(standing);
+                owners.hosts.entry(host).or_insert(claim_rank);
             }
         }
         owners
     }
 
     /// Returns the first claim on a host. There is none if all claims yield to its wildcard.
-    pub fn get(&self, host: &Host) -> Option<Standing<'a>> {
+    pub fn get(&self, host: &Host) -> Option<ClaimRank<'a>> {
         self.hosts.get(host).copied()
     }
 
     /// Returns the first claim on a host, or else on the wildcard that all claims yield to.
-    pub fn get_or_wildcard(&self, host: &Host) -> Option<Standing<'a>> {
+    pub fn get_or_wildcard(&self, host: &Host) -> Option<ClaimRank<'a>> {
         self.get(host).or_else(|| self.get(&wildcard_of(host)?))
     }
 
@@ -73,8 +73,8 @@ impl<'a> Owners<'a> {
         Some(self.get(host)?.ingress)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&Host, Standing<'a>)> {
-        self.hosts.iter().map(|(host, standing)| (host, *standing))
+    pub fn iter(&self) -> impl Iterator<Item = (&Host, ClaimRank<'a>)> {
+        self.hosts.iter().map(|(host, claim_rank)| (host, *claim_rank))
     }
 
     /// Whether the routes of a host belong to the namespace of `ingress`.
@@ -85,7 +85,7 @@ impl<'a> Owners<'a> {
 
     /// Returns the owner that serves `host` by a wildcard or by rules without a host, which a route of
     /// `guest` would hide.
-    pub fn hidden_by(&self, guest: Standing<'_>, host: &Host) -> Option<&'a Source> {
+    pub fn hidden_by(&self, guest: ClaimRank<'_>, host: &Host) -> Option<&'a Source> {
         if *host == Host::Any {
             return None;
         }

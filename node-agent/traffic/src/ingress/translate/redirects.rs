@@ -64,7 +64,7 @@ impl<'a> Translator<'a> {
         }
         let routes = ingresses.iter().flat_map(|ingress| ingress.routes());
         let named: HashSet<_> = routes
-            .map(|route| (&route.standing.ingress.namespace, route.host, route.text))
+            .map(|route| (&route.claim_rank.ingress.namespace, route.host, route.text))
             .collect();
         for route in directories {
             let bare = Some(route.condition.prefix());
@@ -89,7 +89,7 @@ impl<'a> Translator<'a> {
         let routes = ingresses.iter().flat_map(|ingress| ingress.routes());
         let routed: HashSet<_> = routes
             .filter(|route| route.text.is_some_and(|path| !path.starts_with(CHALLENGE_PATHS)))
-            .map(|route| (route.host, &route.standing.ingress.namespace))
+            .map(|route| (route.host, &route.claim_rank.ingress.namespace))
             .collect();
         let mut redirected = HashMap::new();
         for ingress in asking {

@@ -26,15 +26,15 @@ impl<'a> Translator<'a> {
         let mut routes: Vec<_> = ingresses.iter().flat_map(|ingress| ingress.routes()).collect();
         routes.sort_by_cached_key(|route| {
             (
-                route.standing.ingress.settings.canary.is_some(),
+                route.claim_rank.ingress.settings.canary.is_some(),
                 self.is_late_guest(route),
-                route.standing.order(),
+                route.claim_rank.order(),
             )
         });
         let mut table = Table::default();
         let mut uncovered = Vec::new();
         for (rank, route) in (1..).zip(routes) {
-            let ingress = route.standing.ingress;
+            let ingress = route.claim_rank.ingress;
             let condition = self.condition(&route);
             let is_literal = condition.as_ref().is_none_or(|condition| condition.is_literal);
             if is_literal && ingress.restriction.is_some() && ingress.settings.canary.is_none() {
@@ -94,13 +94,13 @@ impl<'a> Translator<'a> {
     }
 
     fn is_late_guest(&self, route: &SourceRoute<'_>) -> bool {
-        route.standing.is_late && !self.owners.is_owner(route.standing.ingress, &route.host)
+        route.claim_rank.is_late && !self.owners.is_owner(route.claim_rank.ingress, &route.host)
     }
 
     /// Returns the condition of a route, reading its path as ingress-nginx would where annotations or the
     /// class ask for that. Returns `None` for an invalid pattern.
     fn condition(&mut self, route: &SourceRoute<'a>) -> Option<Condition> {
-        let ingress = route.standing.ingress;
+        let ingress = route.claim_rank.ingress;
         let (text, prefix, syntax) = match route.text {
             Some(text) if self.hosts.get(ingress, &route.host).is_regex => {
                 (text, pattern_prefix(text).unwrap_or(text), Syntax::Regex)
@@ -139,7 +139,7 @@ impl<'a> Translator<'a> {
         condition: Condition,
         rank: Rank,
     ) -> Option<String> {
-        let ingress = route.standing.ingress;
+        let ingress = route.claim_rank.ingress;
         let rule = self.rule(route, &condition);
         if let Some(index) = table.same(ingress, &route.host, &condition) {
             let winner = &mut table.routes[index];
@@ -183,14 +183,14 @@ impl<'a> Translator<'a> {
         path: &PathMatch,
         broader: Option<&'a Source>,
     ) -> Option<String> {
-        let SourceRoute { standing, host, .. } = route;
+        let SourceRoute { claim_rank, host, .. } = route;
         let is_late_guest = self.is_late_guest(route);
-        let overtaken = broader.filter(|other| is_late_guest && standing.yields_to(other));
-        let rival = self.owners.hidden_by(*standing, host).or(overtaken);
-        if let Some(rival) = rival {
+        let overtaken = broader.filter(|other| is_late_guest && claim_rank.yields_to(other));
+        let conflict = self.owners.hidden_by(*claim_rank, host).or(overtaken);
+        if let Some(conflict) = conflict {
             return Some(format!(
                 "would take requests from Ingress {}, which was there first",
-                rival.key()
+                conflict.key()
             ));
         }
         // The proxy refuses a request whose two readings select different routes.
@@ -206,7 +206,7 @@ impl<'a> Translator<'a> {
         condition: &Condition,
         canary: &Canary,
     ) -> Option<String> {
-        let ingress = route.standing.ingress;
+        let ingress = route.claim_rank.ingress;
         let main = table
             .same(ingress, &route.host, condition)
             .map(|index| &mut table.routes[index]);

@@ -31,7 +31,7 @@ pub(super) struct Shared {
 
 impl<'a> Translator<'a> {
     pub(super) fn rule(&mut self, route: &SourceRoute<'a>, condition: &Condition) -> Rule {
-        let ingress = route.standing.ingress;
+        let ingress = route.claim_rank.ingress;
         let settings = &ingress.settings;
         let shared = self.shared(ingress);
         let (backend, failure) = self.backend(route, ingress);
@@ -84,7 +84,7 @@ impl<'a> Translator<'a> {
         route: &SourceRoute<'a>,
         main: &'a Source,
     ) -> (BackendRef, Option<ResolveFailure>) {
-        let ingress = route.standing.ingress;
+        let ingress = route.claim_rank.ingress;
         let settings = &main.settings;
         let shared = self.shared(main);
         let is_tls = settings.backend.is_tls || settings.is_passthrough;

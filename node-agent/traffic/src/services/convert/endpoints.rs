@@ -30,7 +30,7 @@ pub(super) fn proxied_slices<'s>(slices: &[&'s EndpointSlice], address: IpAddr) 
 }
 
 /// Returns the slices of the family of `address`, or all if there is none, whatever their labels.
-pub(crate) fn of_family<'s>(slices: &[&'s EndpointSlice], address: IpAddr) -> Vec<&'s EndpointSlice> {
+pub(crate) fn with_family<'s>(slices: &[&'s EndpointSlice], address: IpAddr) -> Vec<&'s EndpointSlice> {
     let own = Vec::from_iter(
         slices
             .iter()

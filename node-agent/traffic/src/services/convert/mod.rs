@@ -27,7 +27,7 @@ use skiff_objects::ServiceFacts as _;
 
 pub use self::spec::client_ranges;
 pub(crate) use self::{
-    endpoints::{Endpoints, Reach, of_family},
+    endpoints::{Endpoints, Reach, with_family},
     location::NodeLocation,
     record::record,
     spec::{
@@ -127,7 +127,7 @@ pub(crate) fn service(
     let slices_for = |family: IpAddr| {
         // The cluster's servers may have addresses of the other family only.
         if name == super::API_SERVICE {
-            of_family(slices, family)
+            with_family(slices, family)
         } else {
             proxied_slices(slices, family)
         }

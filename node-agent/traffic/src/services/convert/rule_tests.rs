@@ -81,8 +81,10 @@ fn endpoints_are_selected_as_by_kube_proxy() {
     let yes = || json!(true);
     let no = || json!(false);
     let unset = || Value::Null;
-    let of = |endpoints: &[Value]| json!({"endpoints": endpoints});
-    let one = |ready, serving, terminating| vec![of(&[at(1, on("there", ready, serving, terminating))])];
+    let with_endpoints = |endpoints: &[Value]| json!({"endpoints": endpoints});
+    let one = |ready, serving, terminating| {
+        vec![with_endpoints(&[at(1, on("there", ready, serving, terminating))])]
+    };
     let ready = |last, node| at(last, on(node, yes(), yes(), no()));
     let unready = |last| at(last, on("here", no(), no(), no()));
     let ending = |last, node| at(last, on(node, no(), yes(), yes()));
@@ -100,8 +102,8 @@ fn endpoints_are_selected_as_by_kube_proxy() {
         ("serving is true unless it is set", one(no(), unset(), yes()), "1t"),
         ("a terminating one must serve", one(no(), no(), yes()), ""),
         ("ready overrides the other conditions", one(yes(), no(), yes()), "1"),
-        ("only the first address counts", vec![of(&[json!({"addresses": ["10.1.0.2", "10.1.0.1"]})])], "2"),
-        ("an endpoint needs an address", vec![of(&[json!({"addresses": []})])], ""),
+        ("only the first address counts", vec![with_endpoints(&[json!({"addresses": ["10.1.0.2", "10.1.0.1"]})])], "2"),
+        ("an endpoint needs an address", vec![with_endpoints(&[json!({"addresses": []})])], ""),
         ("a slice for another proxy is left out", vec![labelled(PROXY_NAME, "x")], ""),
         ("a headless slice is left out", vec![labelled(HEADLESS, "")], ""),
         ("FQDN slices are left out", vec![json!({"addressType": "FQDN"})], ""),
@@ -112,17 +114,17 @@ fn endpoints_are_selected_as_by_kube_proxy() {
         ("a port needs a number", vec![port(json!({"name": "web"})), port(json!({"name": "web", "port": 0}))], ""),
         ("each slice has its own number", vec![json!({}), port(json!({"name": "web", "port": 9090}))], "1 1:9090"),
         ("a duplicate counts once", vec![json!({}), json!({})], "1"),
-        ("a new pod replaces a terminating one at its address", vec![of(&[ending(1, "here")]), of(&[ready(1, "here")])], "1"),
-        ("in either order", vec![of(&[ready(1, "here")]), of(&[ending(1, "here")])], "1"),
-        ("even before it is ready", vec![of(&[ending(1, "here")]), of(&[unready(1)])], ""),
-        ("zone hints apply", vec![of(&[east.clone(), west.clone()])], "1"),
-        ("unless none is for this zone", vec![of(std::slice::from_ref(&west))], "2"),
-        ("unless a ready endpoint has none", vec![of(&[east.clone(), ready(2, "there")])], "1 2"),
-        ("an unready endpoint needs no hint", vec![of(&[east.clone(), west.clone(), unready(3)])], "1"),
-        ("and its hint does not count", vec![of(&[zone(unready(1), "east"), west.clone()])], "2"),
-        ("the fallback ignores hints", vec![of(&[zone(ending(1, "here"), "east"), zone(ending(2, "there"), "west")])], "1t 2t"),
-        ("node hints go first", vec![of(&[node(east.clone(), "there"), node(west.clone(), "here")])], "2"),
-        ("then zone hints", vec![of(&[node(east.clone(), "there"), node(west.clone(), "there")])], "1"),
+        ("a new pod replaces a terminating one at its address", vec![with_endpoints(&[ending(1, "here")]), with_endpoints(&[ready(1, "here")])], "1"),
+        ("in either order", vec![with_endpoints(&[ready(1, "here")]), with_endpoints(&[ending(1, "here")])], "1"),
+        ("even before it is ready", vec![with_endpoints(&[ending(1, "here")]), with_endpoints(&[unready(1)])], ""),
+        ("zone hints apply", vec![with_endpoints(&[east.clone(), west.clone()])], "1"),
+        ("unless none is for this zone", vec![with_endpoints(std::slice::from_ref(&west))], "2"),
+        ("unless a ready endpoint has none", vec![with_endpoints(&[east.clone(), ready(2, "there")])], "1 2"),
+        ("an unready endpoint needs no hint", vec![with_endpoints(&[east.clone(), west.clone(), unready(3)])], "1"),
+        ("and its hint does not count", vec![with_endpoints(&[zone(unready(1), "east"), west.clone()])], "2"),
+        ("the fallback ignores hints", vec![with_endpoints(&[zone(ending(1, "here"), "east"), zone(ending(2, "there"), "west")])], "1t 2t"),
+        ("node hints go first", vec![with_endpoints(&[node(east.clone(), "there"), node(west.clone(), "here")])], "2"),
+        ("then zone hints", vec![with_endpoints(&[node(east.clone(), "there"), node(west.clone(), "there")])], "1"),
     ];
     for (rule, slices, expected) in cluster {
         assert_eq!(
@@ -133,11 +135,11 @@ fn endpoints_are_selected_as_by_kube_proxy() {
     }
     #[rustfmt::skip]
     let local = [
-        ("Local uses this node's endpoints", of(&[ready(1, "here"), ready(2, "there"), at(3, json!({}))]), "1", 1),
-        ("and no others", of(&[ready(2, "there")]), "", 0),
-        ("its fallback is local, and not healthy", of(&[ending(1, "here"), ready(2, "there")]), "1t", 0),
-        ("it ignores hints", of(&[zone(ready(1, "here"), "west"), zone(ready(2, "here"), "east")]), "1 2", 2),
-        ("the health check counts addresses", of(&[ready(1, "here"), ready(1, "here")]), "1", 1),
+        ("Local uses this node's endpoints", with_endpoints(&[ready(1, "here"), ready(2, "there"), at(3, json!({}))]), "1", 1),
+        ("and no others", with_endpoints(&[ready(2, "there")]), "", 0),
+        ("its fallback is local, and not healthy", with_endpoints(&[ending(1, "here"), ready(2, "there")]), "1t", 0),
+        ("it ignores hints", with_endpoints(&[zone(ready(1, "here"), "west"), zone(ready(2, "here"), "east")]), "1 2", 2),
+        ("the health check counts addresses", with_endpoints(&[ready(1, "here"), ready(1, "here")]), "1", 1),
         ("and only those with a port", json!({"ports": [], "endpoints": [ready(1, "here")]}), "", 0),
     ];
     let policies = json!({"spec": {"internalTrafficPolicy": "Local", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30100}});
@@ -259,7 +261,7 @@ fn dns_and_routes_still_serve_a_service_for_another_proxy() {
         [IpAddr::from([10, 96, 0, 5])]
     );
     let port = &service.spec.as_ref().unwrap().ports.as_ref().unwrap()[0];
-    let slices = of_family(&[&slice], Ipv4Addr::UNSPECIFIED.into());
+    let slices = with_family(&[&slice], Ipv4Addr::UNSPECIFIED.into());
     assert_eq!(
         Endpoints::new(1, &slices, Reach::Routes(&here()))
             .backends(0, port)

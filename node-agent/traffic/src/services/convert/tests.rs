@@ -219,20 +219,20 @@ fn ranges_of_a_load_balancer_restrict_its_addresses_and_nothing_else() {
 #[test]
 fn hints_are_followed_when_every_ready_endpoint_has_one_and_one_is_ours() {
     let object: Service = parse(json!({"spec": {"clusterIP": "10.96.0.5", "ports": [{"port": 80}]}}));
-    let of = |endpoints: serde_json::Value| {
+    let with_endpoints = |endpoints: serde_json::Value| {
         let slice: EndpointSlice =
             parse(json!({"addressType": "IPv4", "ports": [{"port": 8080}], "endpoints": endpoints}));
         backends_of(&only(service("n/s", &object, &[&slice], &here())))
     };
     let zone = |last: u8, zone: &str| json!({"addresses": [format!("10.1.0.{last}")], "hints": {"forZones": [{"name": zone}]}});
-    assert_eq!(of(json!([zone(1, "east"), zone(2, "west")])), [1]);
+    assert_eq!(with_endpoints(json!([zone(1, "east"), zone(2, "west")])), [1]);
     assert_eq!(
-        of(json!([zone(1, "north"), zone(2, "west")])),
+        with_endpoints(json!([zone(1, "north"), zone(2, "west")])),
         [1, 2],
         "none is ours"
     );
     assert_eq!(
-        of(json!([zone(1, "east"), {"addresses": ["10.1.0.2"]}])),
+        with_endpoints(json!([zone(1, "east"), {"addresses": ["10.1.0.2"]}])),
         [1, 2],
         "one has no hint"
     );
@@ -240,9 +240,9 @@ fn hints_are_followed_when_every_ready_endpoint_has_one_and_one_is_ours() {
         json!({"addresses": [format!("10.1.0.{last}")],
                 "hints": {"forZones": [{"name": "east"}], "forNodes": [{"name": node}]}})
     };
-    assert_eq!(of(json!([node(1, "here"), node(2, "there")])), [1]);
+    assert_eq!(with_endpoints(json!([node(1, "here"), node(2, "there")])), [1]);
     assert_eq!(
-        of(json!([node(1, "there"), node(2, "there")])),
+        with_endpoints(json!([node(1, "there"), node(2, "there")])),
         [1, 2],
         "the zone then"
     );

@@ -126,7 +126,7 @@ impl Node {
             }
             let users =
                 json!({"data": {"auth": BASE64_STANDARD.encode(format!("ann:{{PLAIN}}{namespace}"))}});
-            let users = Credentials::of(&serde_json::from_value::<Secret>(users).unwrap());
+            let users = Credentials::parse(&serde_json::from_value::<Secret>(users).unwrap());
             secrets.extend([
                 (
                     format!("{namespace}/tls"),

@@ -96,9 +96,9 @@ impl Objects {
     /// Adds a route, with the record that the API server gives it beside the Ingresses of `senior`.
     pub fn add_route(&mut self, namespace: &str, senior: &Self, random: &mut StdRng) {
         let host = pick(random, HOSTS.into_iter().filter(|host| !host.is_empty()));
-        let rivals = senior.sources().into_iter();
-        let rivals = rivals.filter(|rival| {
-            rival
+        let conflicts = senior.sources().into_iter();
+        let conflicts = conflicts.filter(|conflict| {
+            conflict
                 .claimed_hosts()
                 .any(|held| RouteRecord::overlaps(host, held))
         });
@@ -111,7 +111,7 @@ impl Objects {
             kind: Some("HTTPRoute"),
             owner: format!("{namespace}/route"),
             tenancy: Tenancy {
-                yields_to: rivals.map(|rival| rival.namespace).collect(),
+                yields_to: conflicts.map(|conflict| conflict.namespace).collect(),
                 ..Tenancy::default()
             },
             host: Host::parse(host),
@@ -125,7 +125,7 @@ impl Objects {
     }
 
     pub fn sources(&self) -> Vec<Source> {
-        let parse = |ingress: &Value| Source::of(serde_json::from_value(ingress.clone()).unwrap());
+        let parse = |ingress: &Value| Source::new(serde_json::from_value(ingress.clone()).unwrap());
         self.ingresses.iter().map(parse).collect()
     }
 

@@ -84,10 +84,10 @@ pub enum HoldError {
     /// The Service has no settings, they exclude the client, or its endpoints did not arrive.
     #[error("the Service does not hold this client")]
     NotHeld,
-    /// See [`Verdict::Denied`](super::Verdict::Denied).
+    /// See [`WakeReply::Denied`](super::WakeReply::Denied).
     #[error("the client may not wake the Service")]
     Denied,
-    /// See [`Verdict::Unavailable`](super::Verdict::Unavailable).
+    /// See [`WakeReply::Unavailable`](super::WakeReply::Unavailable).
     #[error("the Service cannot wake")]
     Unavailable,
     /// A limit on held clients is reached.
@@ -99,7 +99,7 @@ pub enum HoldError {
 }
 
 /// One client of a Service. It keeps the Service from being idle until it is dropped.
-pub struct Visit {
+pub struct ActivityGuard {
     pub(super) gate: Arc<Gate>,
     pub(super) port: u16,
     pub(super) client: IpAddr,
@@ -110,10 +110,10 @@ pub struct Visit {
     may_sleep: bool,
     /// The request for the Service's endpoints, until the node has them.
     fetch: Option<Arc<Fetch>>,
-    hold: Option<Box<Hold>>,
+    hold: Option<Box<ParkedClient>>,
 }
 
-struct Hold {
+struct ParkedClient {
     begun: Instant,
     deadline: Instant,
     retry: watch::Receiver<()>,
@@ -129,14 +129,14 @@ enum Slot {
 
 impl Gate {
     /// Counts a client of a Service port. Call it after the access rules, and before picking a backend.
-    pub fn enter(self: &Arc<Self>, port: u16, client: IpAddr, via: Via) -> Visit {
+    pub fn enter(self: &Arc<Self>, port: u16, client: IpAddr, via: Via) -> ActivityGuard {
         let client = client.to_canonical();
         let mut state = self.state.lock();
         let mut excluded = state.settings.iter().flat_map(|settings| &settings.excluded);
         let is_excluded = excluded.any(|range| range.contains(&client));
         let is_counted = !is_excluded && !state.was_denied(port, client);
         state.open += usize::from(is_counted);
-        Visit {
+        ActivityGuard {
             gate: Arc::clone(self),
             port,
             client,
@@ -150,7 +150,7 @@ impl Gate {
     }
 }
 
-impl Visit {
+impl ActivityGuard {
     /// Holds the client until another dial is worthwhile. `has_backends` says that there were backends, and
     /// all refused. Cancel-safe.
     ///
@@ -239,7 +239,7 @@ impl Visit {
         };
         state.held += 1;
         self.may_sleep = true;
-        self.hold = Some(Box::new(Hold {
+        self.hold = Some(Box::new(ParkedClient {
             begun: Instant::now(),
             deadline,
             retry: retry.subscribe(),
@@ -294,11 +294,12 @@ impl Visit {
     }
 
     /// Records that policies deny the client every backend. Returns whether to wait nevertheless, because a
-    /// node may not know a new client or backend yet. The verdict ends the wait of a client that is really
+    /// node may not know a new client or backend yet. The reply ends the wait of a client that is really
     /// denied.
     pub fn outlasts_denial(&mut self) -> bool {
-        let is_recent =
-            |hold: &Hold| self.gate.state.lock().backends_changed.max(hold.begun).elapsed() < POLICY_LAG;
+        let is_recent = |hold: &ParkedClient| {
+            self.gate.state.lock().backends_changed.max(hold.begun).elapsed() < POLICY_LAG
+        };
         let waits = self.may_sleep && self.hold.as_deref().map_or(self.is_counted, is_recent);
         if self.may_sleep && !waits {
             self.deny();
@@ -352,7 +353,7 @@ impl Visit {
     }
 }
 
-impl Drop for Visit {
+impl Drop for ActivityGuard {
     fn drop(&mut self) {
         self.end_hold("left");
         if self.is_counted {

@@ -45,7 +45,7 @@ pub(super) enum Fault {
     TooMany,
 }
 
-/// The facts about the cluster that verdicts depend on.
+/// The facts about the cluster that the checks depend on.
 #[derive(Debug, PartialEq)]
 pub(super) struct Restrictions {
     /// The addresses that lead to a node: those of this machine, of all Nodes and of load balancers.

@@ -8,35 +8,35 @@ use std::{
 };
 
 use super::{Balancer, MAX_PAUSE};
-use crate::{Protocol, kernel::Turns};
+use crate::{Protocol, kernel::RoundRobin};
 
 impl Balancer {
     /// Returns the backends for the kernel's round robin: ready ones that the kernel reaches and that have
-    /// not failed since their last successful connection. Backends with fewer connections get more turns
+    /// not failed since their last successful connection. Backends with fewer connections get more slots
     /// (`carried` counts those that the kernel forwards). The second result is when to call again, if a pause
-    /// will end. With client affinity no backend gets turns.
+    /// will end. With client affinity no backend gets slots.
     ///
     /// For UDP the proxy cannot substitute for the kernel: another node's policy knows the client's address,
-    /// not the proxy's. So a backend regains its turns after its pause, or at once if all are paused, and is
+    /// not the proxy's. So a backend regains its slots after its pause, or at once if all are paused, and is
     /// healthy after a further [`MAX_PAUSE`] without a failure.
-    pub fn turns(
+    pub fn round_robin(
         &mut self,
         protocol: Protocol,
         now: Instant,
         reaches: impl Fn(IpAddr) -> bool,
         carried: &HashMap<SocketAddrV4, u64>,
-    ) -> (Turns, Option<Instant>) {
+    ) -> (RoundRobin, Option<Instant>) {
         let mut in_flight = Vec::new();
-        let mut turns = Turns {
+        let mut round_robin = RoundRobin {
             is_alone: self.candidates.len() == 1,
-            ..Turns::default()
+            ..RoundRobin::default()
         };
         let mut until: Option<Instant> = None;
         let is_udp = protocol == Protocol::Udp;
         let mut ready = self.candidates.iter().filter(|one| !one.terminating);
         let all_pause = ready.all(|one| one.pauses(now));
         for candidate in &mut self.candidates {
-            candidate.has_turns = false;
+            candidate.has_slots = false;
             if self.affinity.is_some() || candidate.terminating {
                 continue;
             }
@@ -56,43 +56,43 @@ impl Balancer {
             if pauses && !(is_udp && all_pause) {
                 continue;
             }
-            let is_sound = is_udp || (load.is_proven() && !load.resets());
+            let is_healthy = is_udp || (load.is_proven() && !load.resets());
             match load.address {
-                SocketAddr::V4(address) if is_sound && reaches(load.address.ip()) => {
-                    candidate.has_turns = true;
-                    turns.backends.push(address);
+                SocketAddr::V4(address) if is_healthy && reaches(load.address.ip()) => {
+                    candidate.has_slots = true;
+                    round_robin.backends.push(address);
                     let of_kernel = carried.get(&address).copied().unwrap_or(0);
                     in_flight.push(of_kernel + u64::from(load.in_flight.load(Relaxed)));
                 }
-                _ => turns.others += 1,
+                _ => round_robin.others += 1,
             }
         }
-        if turns.backends.is_empty() {
-            turns = Turns::default();
+        if round_robin.backends.is_empty() {
+            round_robin = RoundRobin::default();
         }
-        let shares = shares(&in_flight, &mut turns.others);
-        let each = turns.backends.iter().zip(shares);
-        turns.backends = each
+        let shares = shares(&in_flight, &mut round_robin.others);
+        let each = round_robin.backends.iter().zip(shares);
+        round_robin.backends = each
             .flat_map(|(backend, share)| std::iter::repeat_n(*backend, share))
             .collect();
-        self.proxy_turns = turns.others;
-        let each = turns.backends.chunk_by(|one, other| one == other);
+        self.proxy_slots = round_robin.others;
+        let each = round_robin.backends.chunk_by(|one, other| one == other);
         let each = each.map(|own| (SocketAddr::V4(own[0]), own.len() as u32));
-        self.turns_by_ip = each.map(|own| (own.0.ip(), own)).collect();
-        (turns, until)
+        self.slots_by_ip = each.map(|own| (own.0.ip(), own)).collect();
+        (round_robin, until)
     }
 }
 
-/// Computes turns from the backends' in-flight counts: one each if the counts are alike, up to four times as
+/// Computes slots from the backends' in-flight counts: one each if the counts are alike, up to four times as
 /// many for a backend below the mean. Each of `others` gets the mean share.
 pub(super) fn shares(in_flight: &[u64], others: &mut u32) -> Vec<usize> {
     /// The count below which differences are noise.
     const FEW: u64 = 8;
     let counted: Vec<u64> = in_flight.iter().map(|count| (*count).max(FEW)).collect();
     let mean = counted.iter().sum::<u64>() / (counted.len() as u64).max(1);
-    // The mean has two turns, so that there is something below it too.
-    let turns = |count: &u64| ((2 * mean + count / 2) / count).clamp(1, 4);
-    let shares: Vec<u64> = counted.iter().map(turns).collect();
+    // The mean has two slots, so that there is something below it too.
+    let slots = |count: &u64| ((2 * mean + count / 2) / count).clamp(1, 4);
+    let shares: Vec<u64> = counted.iter().map(slots).collect();
     if shares.iter().all(|share| share % 2 == 0) {
         return shares.iter().map(|share| (share / 2) as usize).collect();
     }
