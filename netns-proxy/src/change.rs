@@ -4,6 +4,7 @@
 use std::{
     collections::{HashMap, HashSet},
     net::{IpAddr, SocketAddr},
+    sync::Arc,
 };
 
 use skiff_tasks::shares::Permit;
@@ -83,16 +84,16 @@ impl Proxy {
             let (_permit, mut services) = self.lock_for_slice(name).await;
             self.enforce_ownership(&mut services, &mut service, ports).await;
             let running = services.entry(name.clone()).or_default();
-            let mut carried = Vec::new();
+            let mut forwarded = Vec::new();
             for port in ports {
                 let entry = running
                     .entry(key(port))
                     .or_insert_with(|| RunningPort::new(&self.environment, name, port));
                 entry.set_backends(&port.backends, &service, groups);
-                carried.push((entry.shared(), frontends(&service, port)));
+                forwarded.push((Arc::clone(&entry.shared), frontends(&service, port)));
             }
             if let Some(forwarder) = &self.environment.forwarder {
-                forwarder.carry(&carried).await;
+                forwarder.forward(&forwarded).await;
             }
             for port in ports {
                 if let Some(entry) = running.get_mut(&key(port)) {
@@ -101,7 +102,7 @@ impl Proxy {
                         .await;
                 }
             }
-            shared.extend(carried.into_iter().map(|(port, _)| port));
+            shared.extend(forwarded.into_iter().map(|(port, _)| port));
         }
         self.ports.write().insert(name.clone(), shared);
         let mut outcome = Ok(());
@@ -149,8 +150,8 @@ impl Proxy {
     /// Closes ports of one service.
     async fn close(&self, ports: Vec<RunningPort>) {
         if let Some(forwarder) = &self.environment.forwarder {
-            let without_frontends = ports.iter().map(|port| (port.shared(), Vec::new()));
-            forwarder.carry(&Vec::from_iter(without_frontends)).await;
+            let without_frontends = ports.iter().map(|port| (Arc::clone(&port.shared), Vec::new()));
+            forwarder.forward(&Vec::from_iter(without_frontends)).await;
         }
         for mut port in ports {
             port.close_listeners(&self.environment).await;

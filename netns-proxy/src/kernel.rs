@@ -217,7 +217,8 @@ pub(crate) struct KernelForwarder {
     /// newest.
     frontends: Mutex<HashMap<Frontend, FrontendState>>,
     chains: Allowance,
-    changed: UnboundedSender<Arc<Shared>>,
+    /// Takes the ports whose balancer state has changed.
+    pub changed: UnboundedSender<Arc<Shared>>,
 }
 
 impl KernelForwarder {
@@ -234,13 +235,8 @@ impl KernelForwarder {
         (forwarder, AbortOnDropHandle::new(task))
     }
 
-    /// Returns the channel for ports whose balancer state has changed.
-    pub fn changed(&self) -> UnboundedSender<Arc<Shared>> {
-        self.changed.clone()
-    }
-
     /// Has the kernel forward each of these ports, which are of one service, on exactly its frontends.
-    pub async fn carry(&self, ports: &[(Arc<Shared>, Vec<Frontend>)]) {
+    pub async fn forward(&self, ports: &[(Arc<Shared>, Vec<Frontend>)]) {
         let mut frontends = self.frontends.lock().await;
         let mut ended = Vec::new();
         let mut emptied = Vec::new();
@@ -272,7 +268,7 @@ impl KernelForwarder {
     pub async fn ports_at(&self, wanted: &[Frontend]) -> Vec<Arc<Shared>> {
         let frontends = self.frontends.lock().await;
         let found = wanted.iter().filter_map(|frontend| frontends.get(frontend));
-        found.map(|carried| Arc::clone(&carried.port)).collect()
+        found.map(|state| Arc::clone(&state.port)).collect()
     }
 
     async fn watch(&self, frontends: &[Frontend], excluded: Option<Vec<IpNet>>) {
@@ -286,9 +282,9 @@ impl KernelForwarder {
     pub async fn idle_times(&self) -> BTreeMap<String, Option<Duration>> {
         let frontends: Vec<_> = {
             let frontends = self.frontends.lock().await;
-            let holding = frontends.iter().filter(|(_, carried)| carried.port.holds());
+            let holding = frontends.iter().filter(|(_, state)| state.port.holds());
             holding
-                .map(|(frontend, carried)| (*frontend, carried.port.gate.service.clone(), carried.is_stale))
+                .map(|(frontend, state)| (*frontend, state.port.gate.service.clone(), state.is_stale))
                 .collect()
         };
         let mut services = BTreeMap::new();
@@ -320,46 +316,46 @@ impl KernelForwarder {
         let mut changes = Vec::new();
         for (port, wanted) in ports {
             for frontend in wanted {
-                let carried = frontends
+                let state = frontends
                     .entry(*frontend)
                     .or_insert_with(|| FrontendState::new(port));
-                carried.port = Arc::clone(port);
-                let round_robin = self.plan(*frontend, carried);
-                carried.is_stale = false;
-                if round_robin != carried.round_robin {
+                state.port = Arc::clone(port);
+                let round_robin = self.plan(*frontend, state);
+                state.is_stale = false;
+                if round_robin != state.round_robin {
                     changes.push((*frontend, round_robin));
                 }
             }
         }
         let accepted = self.set_round_robins(&changes).await;
         for ((frontend, round_robin), is_accepted) in changes.into_iter().zip(accepted) {
-            if let Some(carried) = frontends.get_mut(&frontend) {
-                carried.is_stale = !is_accepted;
+            if let Some(state) = frontends.get_mut(&frontend) {
+                state.is_stale = !is_accepted;
                 if is_accepted {
-                    carried.round_robin = round_robin;
+                    state.round_robin = round_robin;
                 }
             }
         }
     }
 
     /// Returns the slots that a frontend is to have, and starts the timer for their next change.
-    fn plan(&self, frontend: Frontend, carried: &mut FrontendState) -> RoundRobin {
-        let port = Arc::clone(&carried.port);
+    fn plan(&self, frontend: Frontend, state: &mut FrontendState) -> RoundRobin {
+        let port = Arc::clone(&state.port);
         let now = Instant::now();
         let reaches = |backend| self.translator.reaches(frontend.protocol, backend);
         let mut balancer = port.balancer.lock();
         let (mut round_robin, mut ends) =
-            balancer.round_robin(frontend.protocol, now, reaches, &carried.in_flight);
-        let mut has_room = carried.charge(&self.chains, &round_robin);
+            balancer.round_robin(frontend.protocol, now, reaches, &state.in_flight);
+        let mut has_room = state.charge(&self.chains, &round_robin);
         // The proxy cannot stand in for the kernel under another node's policy, so UDP keeps a few backends.
         if !has_room && frontend.protocol == Protocol::Udp {
             round_robin.backends.dedup();
             round_robin.backends.truncate(FEWEST_UDP_BACKENDS);
             round_robin.others = 0;
-            has_room = carried.charge(&self.chains, &round_robin);
+            has_room = state.charge(&self.chains, &round_robin);
         }
         if !has_room {
-            (round_robin, ends) = balancer.round_robin(frontend.protocol, now, |_| false, &carried.in_flight);
+            (round_robin, ends) = balancer.round_robin(frontend.protocol, now, |_| false, &state.in_flight);
         }
         drop(balancer);
         // A refused client is sent to the listener, to be held.
@@ -394,7 +390,7 @@ impl KernelForwarder {
     /// Rebalances the services that have several backends with slots. Returns whether there were new
     /// connections.
     async fn rebalance(&self) -> bool {
-        let has_choice = |carried: &FrontendState| carried.round_robin.backends.len() > 1;
+        let has_choice = |state: &FrontendState| state.round_robin.backends.len() > 1;
         if !self.frontends.lock().await.values().any(has_choice) {
             return false;
         }
@@ -402,13 +398,13 @@ impl KernelForwarder {
         let mut frontends = self.frontends.lock().await;
         let mut changed = Vec::new();
         for (frontend, counts) in counts {
-            let Some(carried) = frontends.get_mut(&frontend).filter(|carried| has_choice(carried)) else {
+            let Some(state) = frontends.get_mut(&frontend).filter(|state| has_choice(state)) else {
                 continue;
             };
-            if carried.connections != counts.connections || carried.in_flight != counts.in_flight {
-                carried.connections = counts.connections;
-                carried.in_flight = counts.in_flight;
-                changed.push((Arc::clone(&carried.port), vec![frontend]));
+            if state.connections != counts.connections || state.in_flight != counts.in_flight {
+                state.connections = counts.connections;
+                state.in_flight = counts.in_flight;
+                changed.push((Arc::clone(&state.port), vec![frontend]));
             }
         }
         self.renew(&mut frontends, &changed).await;
@@ -465,7 +461,7 @@ impl KernelForwarder {
             .lock()
             .await
             .get(&failure.frontend)
-            .map(|carried| Arc::clone(&carried.port));
+            .map(|state| Arc::clone(&state.port));
         if let Some(port) = port {
             let backend = SocketAddr::V4(failure.backend);
             debug!(service = %port.service, %backend, kind = ?failure.kind, "a backend failed a kernel-forwarded connection");
@@ -519,8 +515,8 @@ impl KernelForwarder {
             Ok(times) => {
                 let frontends = self.frontends.lock().await;
                 for (frontend, time) in times {
-                    if let Some(carried) = frontends.get(&frontend) {
-                        carried.port.metrics.connect.observe(time);
+                    if let Some(state) = frontends.get(&frontend) {
+                        state.port.metrics.connect.observe(time);
                     }
                 }
             }
@@ -595,7 +591,7 @@ mod tests {
             dialer: Arc::new(Nowhere),
             metrics: crate::metrics::PortMetrics::default(),
             frontends: parking_lot::Mutex::default(),
-            changed: Some(forwarder.changed()),
+            changed: Some(forwarder.changed.clone()),
             pause: parking_lot::Mutex::default(),
             listened: Arc::default(),
             withheld: Arc::default(),
@@ -612,7 +608,7 @@ mod tests {
             protocol: Protocol::Tcp,
             address: "10.43.0.10:80".parse().unwrap(),
         };
-        forwarder.carry(&[(Arc::clone(&port), vec![frontend])]).await;
+        forwarder.forward(&[(Arc::clone(&port), vec![frontend])]).await;
         let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
         let before = tasks();
         for address in addresses.iter().cycle().take(100) {

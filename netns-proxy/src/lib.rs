@@ -115,7 +115,7 @@ pub struct Port {
 }
 
 /// A service.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Service {
     /// `namespace/name`.
     pub name: String,
@@ -374,7 +374,7 @@ impl Proxy {
 
     /// Returns the counters of every port, ordered by service.
     pub async fn report(&self) -> Vec<PortReport> {
-        let carried = match &self.environment.forwarder {
+        let forwarded = match &self.environment.forwarder {
             Some(forwarder) => {
                 forwarder.observe().await;
                 forwarder.counts().await
@@ -383,7 +383,7 @@ impl Proxy {
         };
         let ports = self.ports.read();
         let ports = ports.values().flatten();
-        ports.map(|port| port.report(&carried)).collect()
+        ports.map(|port| port.report(&forwarded)).collect()
     }
 
     /// Returns the metrics of all ports.

@@ -133,21 +133,21 @@ impl Shared {
     }
 
     /// Returns the port's counters, including the kernel's.
-    pub fn report(&self, carried: &HashMap<Frontend, Counts>) -> PortReport {
-        let carried: Vec<&Counts> = self
+    pub fn report(&self, forwarded: &HashMap<Frontend, Counts>) -> PortReport {
+        let forwarded: Vec<&Counts> = self
             .frontends
             .lock()
             .iter()
-            .filter_map(|frontend| carried.get(frontend))
+            .filter_map(|frontend| forwarded.get(frontend))
             .collect();
-        let all = |of: fn(&Counts) -> u64| carried.iter().map(|counts| new(counts)).sum::<u64>();
+        let all = |of: fn(&Counts) -> u64| forwarded.iter().map(|counts| of(counts)).sum::<u64>();
         let of_backend = |address: SocketAddr, of: fn(&Counts) -> &HashMap<SocketAddrV4, u64>| {
             let SocketAddr::V4(address) = address else {
                 return 0;
             };
-            carried
+            forwarded
                 .iter()
-                .filter_map(|counts| new(counts).get(&address))
+                .filter_map(|counts| of(counts).get(&address))
                 .sum::<u64>()
         };
         let balancer = self.balancer.lock();
@@ -257,6 +257,15 @@ pub(crate) enum ListenerScope {
     External,
 }
 
+impl ListenerScope {
+    pub fn via(self) -> Via {
+        match self {
+            Self::Node => Via::ClusterAddress,
+            Self::Host | Self::External => Via::HostAddress,
+        }
+    }
+}
+
 /// The dependencies of every port.
 pub(crate) struct Environment {
     pub node: Arc<Namespace>,
@@ -328,7 +337,7 @@ impl ExternalAddresses {
 
 /// A port with its open listeners.
 pub(crate) struct RunningPort {
-    shared: Arc<Shared>,
+    pub shared: Arc<Shared>,
     listeners: HashMap<(ListenerScope, SocketAddr), (Listener, Permit)>,
 }
 
@@ -345,7 +354,7 @@ impl RunningPort {
             changed: environment
                 .forwarder
                 .as_ref()
-                .map(|forwarder| forwarder.changed()),
+                .map(|forwarder| forwarder.changed.clone()),
             pause: Mutex::default(),
             listened: Arc::clone(&environment.listened),
             parked: Parking::default(),
@@ -512,7 +521,6 @@ impl RunningPort {
     ) -> io::Result<Listener> {
         let namespace = environment.namespace(place);
         let shared = Arc::clone(&self.shared);
-        let inside = place == ListenerScope::Node;
         let locality = match place {
             ListenerScope::External => Locality::Foreign,
             _ => Locality::Assigned,
@@ -530,22 +538,16 @@ impl RunningPort {
                     }
                     other => other?,
                 };
-                let id = environment.workers.listen(listener.into(), &shared, inside);
+                let id = environment.workers.listen(listener.into(), &shared, place.via());
                 Ok(Listener::Tcp(id))
             }
             Protocol::Udp => {
-                let flows = Arc::new(udp::Flows::new(inside));
-                let mut socket = udp::listen(namespace, address, locality).await?;
-                socket.inside = inside;
+                let flows = Arc::new(udp::Flows::new(place.via()));
+                let socket = udp::listen(namespace, address, locality).await?;
                 let task = Task::spawn(udp::serve(shared, socket, Arc::clone(&flows)));
                 Ok(Listener::Udp { task, flows })
             }
         }
-    }
-
-    /// Returns the state that the port's connections share.
-    pub fn shared(&self) -> Arc<Shared> {
-        Arc::clone(&self.shared)
     }
 
     /// Closes the listeners, and leaves the kernel's translation as it is.

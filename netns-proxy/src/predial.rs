@@ -117,7 +117,7 @@ async fn predial(
             Predial::Proceed(None)
         };
     };
-    match environment.workers.predial(&port, client, inside).await {
+    match environment.workers.predial(&port, client, place.via()).await {
         Ok(dialled) => Predial::Proceed(Some(port.parked.park(ClientKey::new(client, inside), dialled))),
         // The successor accepts the client, and holds it.
         Err(_) if (port.holds() || port.gate.fetch().is_some()) && succession::phase() == Phase::Draining => {

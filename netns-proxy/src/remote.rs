@@ -63,17 +63,14 @@ pub trait Opener: Send + Sync {
     async fn open(&self, backend: SocketAddr, client: SocketAddr) -> io::Result<Connection>;
 }
 
-/// Bytes that the destination had no room for yet.
-struct PendingBytes {
-    batch: Batch,
-    /// The last one is urgent.
-    is_urgent: bool,
-}
-
 /// One direction.
 enum Direction {
     Copying,
-    PendingBytes(PendingBytes),
+    /// The destination had no room for these bytes yet. `is_urgent` is about the last one.
+    Pending {
+        batch: Batch,
+        is_urgent: bool,
+    },
     /// End of file is being passed on.
     Ending,
     Closed,
@@ -86,7 +83,7 @@ impl Direction {
         if batch.is_empty() {
             Self::Copying
         } else {
-            Self::PendingBytes(PendingBytes { batch, is_urgent })
+            Self::Pending { batch, is_urgent }
         }
     }
 }
@@ -157,11 +154,11 @@ fn poll_forward(
                 ready!(Pin::new(&mut *far).poll_shutdown(cx))?;
                 *state = Direction::Closed;
             }
-            Direction::PendingBytes(held) => {
-                let written = write_far(cx, far, held.batch.bytes())?;
+            Direction::Pending { batch, .. } => {
+                let written = write_far(cx, far, batch.bytes())?;
                 moved.fetch_add(written as u64, Ordering::Relaxed);
-                held.batch.consume(written);
-                if !held.batch.is_empty() {
+                batch.consume(written);
+                if !batch.is_empty() {
                     return Poll::Pending;
                 }
                 *state = Direction::Copying;
@@ -250,12 +247,12 @@ fn poll_back(
                 shut_down_writes(near)?;
                 *state = Direction::Closed;
             }
-            Direction::PendingBytes(held) => {
+            Direction::Pending { batch, is_urgent } => {
                 ready!(near.poll_write_ready(cx))?;
-                let written = write_near(near, held.batch.bytes(), held.is_urgent)?;
+                let written = write_near(near, batch.bytes(), *is_urgent)?;
                 moved.fetch_add(written as u64, Ordering::Relaxed);
-                held.batch.consume(written);
-                if held.batch.is_empty() {
+                batch.consume(written);
+                if batch.is_empty() {
                     *state = Direction::Copying;
                 }
             }

@@ -71,13 +71,10 @@ pub enum Fault {
 
 /// Receives the reasons for 502 responses.
 pub trait FaultSink: Send + Sync + 'static {
-    /// Reports that `route` failed to use `service`, which is `namespace/name`. Runs on a proxy thread, and
-    /// must not block. Each fault of a route and Service is reported once in five minutes.
-    fn report(&self, route: &Route, service: &str, fault: Fault);
-
-    /// Reports in the same way that the authentication server of `route` gave no answer, so that the client
-    /// got 500.
-    fn report_auth_server(&self, route: &Route, fault: Fault);
+    /// Reports that `route` failed to use `service`, which is `namespace/name`, or without one that its
+    /// authentication server gave no answer, so that the client got 500. Runs on a proxy thread, and must not
+    /// block. Each fault of a route and Service is reported once in five minutes.
+    fn report(&self, route: &Route, service: Option<&str>, fault: Fault);
 }
 
 impl Fault {

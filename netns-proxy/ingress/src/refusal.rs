@@ -74,14 +74,6 @@ pub(crate) enum Refusal {
 impl Refusal {
     pub const INVALID_RULE: Self = Self::Misconfigured(StatusCode::INTERNAL_SERVER_ERROR);
 
-    /// Returns the fault that the route's owner is told about.
-    pub fn fault(self) -> Option<Fault> {
-        match self {
-            Self::BadGateway(fault) => Some(fault),
-            _ => None,
-        }
-    }
-
     pub fn status(self) -> StatusCode {
         match self {
             Self::InvalidHost | Self::InvalidPath | Self::InvalidBody | Self::TooCostly => {

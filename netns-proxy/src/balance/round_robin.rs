@@ -24,7 +24,7 @@ impl Balancer {
         protocol: Protocol,
         now: Instant,
         reaches: impl Fn(IpAddr) -> bool,
-        carried: &HashMap<SocketAddrV4, u64>,
+        forwarded: &HashMap<SocketAddrV4, u64>,
     ) -> (RoundRobin, Option<Instant>) {
         let mut in_flight = Vec::new();
         let mut round_robin = RoundRobin {
@@ -61,7 +61,7 @@ impl Balancer {
                 SocketAddr::V4(address) if is_healthy && reaches(load.address.ip()) => {
                     candidate.has_slots = true;
                     round_robin.backends.push(address);
-                    let of_kernel = carried.get(&address).copied().unwrap_or(0);
+                    let of_kernel = forwarded.get(&address).copied().unwrap_or(0);
                     in_flight.push(of_kernel + u64::from(load.in_flight.load(Relaxed)));
                 }
                 _ => round_robin.others += 1,

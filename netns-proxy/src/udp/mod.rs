@@ -70,8 +70,6 @@ pub(crate) struct ServiceSocket {
     socket: UdpSocket,
     /// Whether the socket is bound to all addresses; each datagram then carries its destination address.
     wildcard: bool,
-    /// Whether the socket is at a cluster address.
-    pub inside: bool,
 }
 
 /// Listens on `address` in `namespace`.
@@ -88,11 +86,7 @@ pub(crate) async fn listen(
         SocketAddr::V6(_) if wildcard => setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?,
         _ => {}
     }
-    Ok(ServiceSocket {
-        socket,
-        wildcard,
-        inside: false,
-    })
+    Ok(ServiceSocket { socket, wildcard })
 }
 
 /// A flow's client, and its destination address if the socket has several.
@@ -235,20 +229,31 @@ impl Flow {
 pub(crate) struct Flows {
     table: Mutex<HashMap<Key, Flow>>,
     shares: Arc<SlotLimiter>,
-    holder: fn(IpAddr) -> Holder,
+    via: Via,
     /// The time of the last eviction scan.
     last_eviction: Mutex<Option<Instant>>,
 }
 
 impl Flows {
     /// Creates an empty table. `inside` says that the listener is at a cluster address.
-    pub fn new(inside: bool) -> Self {
-        let pool = if inside { Pool::ClusterIp } else { Pool::HostUdp };
+    pub fn new(via: Via) -> Self {
+        let pool = match via {
+            Via::ClusterAddress => Pool::ClusterIp,
+            _ => Pool::HostUdp,
+        };
         Self {
             table: Mutex::default(),
             shares: SlotLimiter::budgeted(MAX_FLOWS, MAX_FLOWS_PER_CLIENT, pool, 1),
-            holder: if inside { Holder::pod } else { Holder::outside },
+            via,
             last_eviction: Mutex::default(),
+        }
+    }
+
+    fn holder(&self, client: IpAddr) -> Holder {
+        if self.via == Via::ClusterAddress {
+            Holder::pod(client)
+        } else {
+            Holder::outside(client)
         }
     }
 
@@ -270,7 +275,7 @@ impl Flows {
 
     /// Takes a slot for another flow of `client`.
     fn place(&self, table: &mut HashMap<Key, Flow>, client: IpAddr) -> Option<Share> {
-        let client = (self.holder)(client);
+        let client = self.holder(client);
         if let Some(share) = self.shares.take_for(client) {
             return Some(share);
         }
@@ -286,7 +291,7 @@ impl Flows {
             return;
         }
         *last_eviction = Some(now);
-        let is_own = |key: &Key| (self.holder)(key.client.ip()) == client;
+        let is_own = |key: &Key| self.holder(key.client.ip()) == client;
         let is_heavy = table.keys().filter(|key| is_own(key)).count() >= HEAVY_CLIENT;
         let candidates = table.iter().filter(|(key, _)| !is_heavy || is_own(key));
         let mut silent: Vec<(Instant, Key)> = candidates
@@ -397,22 +402,17 @@ async fn begin(
         let bound = socket.socket.local_addr()?;
         Ok(SocketAddr::new(key.asked.unwrap_or(bound.ip()), bound.port()))
     };
-    if !socket.inside && port.is_withheld(destination) {
+    if flows.via == Via::HostAddress && port.is_withheld(destination) {
         return;
     }
     add(&port.metrics.connections, 1);
-    let via = if socket.inside {
-        Via::ClusterAddress
-    } else {
-        Via::HostAddress
-    };
     // The IPv6 sockets take no IPv4, so a mapped address was written into an IPv6 header. The kernel refuses
     // that only for TCP.
     let is_mapped = key.client.ip() != key.client.ip().to_canonical();
     let known_as = if is_mapped {
         None
     } else {
-        port.identify(key.client, via)
+        port.identify(key.client, flows.via)
     };
     let Some(known_as) = known_as else {
         add(&port.metrics.failures, 1);
@@ -420,7 +420,7 @@ async fn begin(
     };
     let asking = Requester {
         client: key.client.ip().to_canonical(),
-        inside: socket.inside,
+        inside: flows.via == Via::ClusterAddress,
     };
     let picked = {
         let mut balancer = port.balancer.lock();
@@ -461,7 +461,6 @@ async fn begin(
         used: Arc::clone(&used),
         key,
         held,
-        port: Arc::clone(port),
     };
     let mut table = flows.table.lock();
     let flow = Flow {
@@ -518,7 +517,6 @@ struct Answers {
     used: Arc<Mutex<Instant>>,
     key: Key,
     held: ConnectionGuard,
-    port: Arc<Shared>,
 }
 
 impl Answers {
@@ -530,11 +528,11 @@ impl Answers {
                 // An ICMP error, or the relay, says that a policy denies the flow, or that nothing listens at
                 // the backend's address.
                 let backend = self.held.load.address;
-                debug!(service = %self.port.service, %backend, %error, "UDP backend refused");
-                if is_prohibited(&error) && self.port.dialer.remote(backend.ip()).is_some() {
-                    self.port.denied(&self.held.load);
+                debug!(service = %self.held.port.service, %backend, %error, "UDP backend refused");
+                if is_prohibited(&error) && self.held.port.dialer.remote(backend.ip()).is_some() {
+                    self.held.port.denied(&self.held.load);
                 } else {
-                    self.port.failed(backend);
+                    self.held.port.failed(backend);
                 }
                 break;
             }
@@ -552,9 +550,9 @@ impl Answers {
         if self.is_relayed {
             answer = relay::reply_in(answer)?;
         }
-        add(&self.port.metrics.sent, answer.len() as u64);
+        add(&self.held.port.metrics.sent, answer.len() as u64);
         if self.held.load.has_failed() {
-            self.port.succeeded(&self.held.load);
+            self.held.port.succeeded(&self.held.load);
         }
         // An answer that cannot be sent is lost as on any network.
         let _ = self.socket.answer(&self.key, answer);

@@ -36,6 +36,7 @@ use tracing::debug;
 use super::{Flow, Flows, Key, ServiceSocket, listen, readable_until_idle};
 use crate::{
     Dialer,
+    hold::Via,
     netns::{Locality, Namespace},
     pump::with_scratch,
     succession::{self, Phase, Task},
@@ -217,7 +218,7 @@ impl Relay {
         let flows = self
             .flows
             .entry(backend.ip())
-            .or_insert_with(|| Arc::new(Flows::new(false)));
+            .or_insert_with(|| Arc::new(Flows::new(Via::HostAddress)));
         let share = flows.place(&mut flows.table.lock(), client);
         let share = share.ok_or(io::ErrorKind::QuotaExceeded)?;
         let source = self.dialer.source(client, backend.ip());

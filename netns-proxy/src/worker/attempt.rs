@@ -71,16 +71,7 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
-    pub fn new(port: Arc<Shared>, client: Client, from: SocketAddr, inside: bool) -> Self {
-        let via = if inside {
-            Via::ClusterAddress
-        } else {
-            Via::HostAddress
-        };
-        Self::via(port, client, from, via)
-    }
-
-    pub fn via(port: Arc<Shared>, client: Client, from: SocketAddr, via: Via) -> Self {
+    pub fn new(port: Arc<Shared>, client: Client, from: SocketAddr, via: Via) -> Self {
         let known_as = port.identify(from, via);
         let activity = known_as.and_then(|known_as| port.enter(from.ip(), known_as.ip(), via));
         let (from, known_as) = match via.route_client() {

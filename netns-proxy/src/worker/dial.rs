@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use tracing::warn;
 
 use super::{
-    Command, Entry, Pair, Side, Token, Worker,
+    Command, Entry, Pair, Side, Worker,
     attempt::{Attempt, BackendConnection, Client, Transport},
     relayed,
 };
@@ -78,7 +78,7 @@ impl Worker {
                 let port = Arc::clone(&attempt.port);
                 namespace.send(
                     move || make_socket(&port, backend, client),
-                    move |made| mailbox.post(Command::Made(attempt, made.and_then(|made| made))),
+                    move |made| mailbox.post(Command::Made(attempt, made.flatten())),
                 );
                 return;
             }
@@ -145,17 +145,12 @@ impl Worker {
         let Some((_, Entry::PendingConnect(dialling))) = self.entries.get(index as usize) else {
             return;
         };
-        let side = Side::Backend;
-        let token = Token::Socket {
-            index,
-            side,
-            generation,
-        };
-        if let Err(error) = self.watch(&dialling.socket, index, side, generation) {
+        if let Err(error) = self.watch(&dialling.socket, index, Side::Backend, generation) {
             self.refuse(index, &error);
             return;
         }
-        self.deadlines.insert((Instant::now() + CONNECT_TIMEOUT, token));
+        self.deadlines
+            .insert((Instant::now() + CONNECT_TIMEOUT, index, generation));
     }
 
     /// Handles an event on a connecting socket.
@@ -193,16 +188,12 @@ impl Worker {
             return;
         }
         let now = Instant::now();
-        while let Some(&(deadline, token)) = self.deadlines.first() {
-            let waits = self.is_dialling(token);
-            if waits && deadline > now {
+        while let Some(&(deadline, index, generation)) = self.deadlines.first() {
+            if deadline > now && self.dialling(index, generation).is_some() {
                 return;
             }
             self.deadlines.pop_first();
-            let (true, Token::Socket { index, .. }) = (waits, token) else {
-                continue;
-            };
-            let Some((_, Entry::PendingConnect(dialling))) = self.entries.get(index as usize) else {
+            let Some(dialling) = self.dialling(index, generation) else {
                 continue;
             };
             if dialling.attempt.client.has_left() {
@@ -210,7 +201,8 @@ impl Worker {
             } else if dialling.attempt.is_late() {
                 self.refuse(index, &io::ErrorKind::TimedOut.into());
             } else {
-                self.deadlines.insert((deadline + CONNECT_TIMEOUT, token));
+                self.deadlines
+                    .insert((deadline + CONNECT_TIMEOUT, index, generation));
             }
         }
     }
@@ -244,8 +236,8 @@ impl Worker {
             return;
         };
         let watched = self
-            .watch(pair.client(), index, Side::Client, generation)
-            .and_then(|()| self.watch(pair.backend(), index, Side::Backend, generation));
+            .watch(&pair.client, index, Side::Client, generation)
+            .and_then(|()| self.watch(&pair.backend, index, Side::Backend, generation));
         match watched {
             Ok(()) => self.pump(index),
             Err(error) => {

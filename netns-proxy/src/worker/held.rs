@@ -23,7 +23,7 @@ use crate::{
 impl Workers {
     /// Serves a client that another process has accepted.
     pub fn adopt(&self, port: Arc<Shared>, socket: OwnedFd, from: SocketAddr, via: Via) {
-        let attempt = Attempt::via(port, Client::Accepted(socket), from, via);
+        let attempt = Attempt::new(port, Client::Accepted(socket), from, via);
         self.mailboxes[0].post(Command::Take(Box::new(attempt)));
     }
 }

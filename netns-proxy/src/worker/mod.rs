@@ -45,6 +45,7 @@ use tracing::{debug, warn};
 use crate::{
     accept::{ReserveOutcome, SpareDescriptor, is_exhaustion},
     handover,
+    hold::Via,
     metrics::add,
     netns::Namespace,
     port::Shared,
@@ -165,13 +166,12 @@ impl Workers {
     }
 
     /// Accepts from `socket`, which is non-blocking, until [`Workers::unlisten`].
-    /// `inside`: at a cluster address.
-    pub fn listen(&self, socket: OwnedFd, port: &Arc<Shared>, inside: bool) -> ListenerId {
+    pub fn listen(&self, socket: OwnedFd, port: &Arc<Shared>, via: Via) -> ListenerId {
         let id = self.next_listener.fetch_add(1, Relaxed);
         let listener = Arc::new(Listener {
             socket,
             port: Arc::clone(port),
-            inside,
+            via,
         });
         for mailbox in &*self.mailboxes {
             let listener = Arc::clone(&listener);
@@ -207,10 +207,10 @@ impl Workers {
         &self,
         port: &Arc<Shared>,
         from: SocketAddr,
-        inside: bool,
+        via: Via,
     ) -> oneshot::Receiver<BackendConnection> {
         let (sender, dialled) = oneshot::channel();
-        let mut attempt = Attempt::new(Arc::clone(port), Client::Pending(sender), from, inside);
+        let mut attempt = Attempt::new(Arc::clone(port), Client::Pending(sender), from, via);
         if attempt.admit().is_err() {
             add(&self.shed, 1);
             attempt.give_up();
@@ -243,7 +243,7 @@ impl Drop for Workers {
 }
 
 /// The source of an epoll event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Token {
     Mailbox,
     Listener(u32),
@@ -257,7 +257,7 @@ enum Token {
 }
 
 /// Which socket of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Side {
     Client = 0,
     Backend = 1,
@@ -300,7 +300,7 @@ impl Token {
 struct Listener {
     socket: OwnedFd,
     port: Arc<Shared>,
-    inside: bool,
+    via: Via,
 }
 
 /// A connection's slot in a worker.
@@ -322,8 +322,8 @@ struct Worker {
     accepts: bool,
     entries: Slab<(u32, Entry)>,
     generation: u32,
-    /// Connects under way, by their deadlines.
-    deadlines: BTreeSet<(Instant, Token)>,
+    /// The deadline, index and generation of each connect under way.
+    deadlines: BTreeSet<(Instant, u32, u32)>,
     /// Connections that used up their turn.
     again: Vec<u32>,
     /// The namespace in which the thread creates sockets; `None` if it may not enter the node's.
@@ -417,25 +417,22 @@ impl Worker {
             return Some(Timespec::default());
         }
         // Drop the deadlines of finished connects; only the few pending ones remain.
-        while let Some((_, token)) = self.deadlines.first()
-            && !self.is_dialling(*token)
+        while let Some(&(_, index, generation)) = self.deadlines.first()
+            && self.dialling(index, generation).is_none()
         {
             self.deadlines.pop_first();
         }
-        let (deadline, _) = self.deadlines.first()?;
+        let (deadline, ..) = self.deadlines.first()?;
         let left = deadline.saturating_duration_since(Instant::now());
         // Rounded up: waking too early would spin.
         Timespec::try_from(left + Duration::from_millis(1)).ok()
     }
 
-    fn is_dialling(&self, token: Token) -> bool {
-        let Token::Socket {
-            index, generation, ..
-        } = token
-        else {
-            return false;
-        };
-        matches!(self.entries.get(index as usize), Some((known, Entry::PendingConnect(_))) if *known == generation)
+    fn dialling(&self, index: u32, generation: u32) -> Option<&PendingConnect> {
+        match self.entries.get(index as usize)? {
+            (known, Entry::PendingConnect(dialling)) if *known == generation => Some(dialling),
+            _ => None,
+        }
     }
 
     /// Runs the queued commands. Returns false to stop the worker.
@@ -528,13 +525,13 @@ impl Worker {
                 }
             };
             let destination = || Ok(SocketAddr::try_from(rustix::net::getsockname(&client)?)?);
-            if !listener.inside && listener.port.is_withheld(destination) {
+            if listener.via == Via::HostAddress && listener.port.is_withheld(destination) {
                 crate::relay::abort(&client);
                 continue;
             }
             if let Some(from) = from.and_then(|from| SocketAddr::try_from(from).ok()) {
                 let client = Client::Accepted(client);
-                let attempt = Attempt::new(Arc::clone(&listener.port), client, from, listener.inside);
+                let attempt = Attempt::new(Arc::clone(&listener.port), client, from, listener.via);
                 self.take(Box::new(attempt));
             }
         }

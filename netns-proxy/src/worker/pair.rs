@@ -18,8 +18,8 @@ use crate::{
 
 /// Both sockets and the bytes in transit between them.
 pub(super) struct Pair {
-    client: OwnedFd,
-    backend: OwnedFd,
+    pub client: OwnedFd,
+    pub backend: OwnedFd,
     ready: [Readiness; 2],
     /// Whether each socket has reported an error, such as a failed keepalive.
     has_failed: [bool; 2],
@@ -49,14 +49,6 @@ impl Pair {
             answered: false,
             held,
         }
-    }
-
-    pub fn client(&self) -> &OwnedFd {
-        &self.client
-    }
-
-    pub fn backend(&self) -> &OwnedFd {
-        &self.backend
     }
 
     /// Updates the readiness of one socket from an epoll event.

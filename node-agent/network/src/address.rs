@@ -50,11 +50,15 @@ impl FromStr for PodAddress {
     type Err = AddrParseError;
 
     fn from_str(text: &str) -> Result<Self, AddrParseError> {
-        let (v4, v6) = match text.split_once(',') {
-            Some((v4, v6)) => (v4, Some(v6.parse()?)),
-            None => (text, None),
-        };
-        Ok(Self { v4: v4.parse()?, v6 })
+        parse_pair(text).map(|(v4, v6)| Self { v4, v6 })
+    }
+}
+
+/// Parses `V4` or `V4,V6`.
+fn parse_pair<V4: FromStr, V6: FromStr<Err = V4::Err>>(text: &str) -> Result<(V4, Option<V6>), V4::Err> {
+    match text.split_once(',') {
+        Some((v4, v6)) => Ok((v4.parse()?, Some(v6.parse()?))),
+        None => Ok((text.parse()?, None)),
     }
 }
 
@@ -141,11 +145,7 @@ impl FromStr for DualRange {
     type Err = ipnet::AddrParseError;
 
     fn from_str(text: &str) -> Result<Self, ipnet::AddrParseError> {
-        let (v4, v6) = match text.split_once(',') {
-            Some((v4, v6)) => (v4, Some(v6.parse()?)),
-            None => (text, None),
-        };
-        Ok(Self { v4: v4.parse()?, v6 })
+        parse_pair(text).map(|(v4, v6)| Self { v4, v6 })
     }
 }
 
@@ -198,18 +198,13 @@ impl Addresses {
         }
     }
 
-    /// The node's own address.
-    pub fn node(&self) -> Ipv4Addr {
-        node_of(self.range)
-    }
-
     /// The pod's address, a free one if it has none yet; none when all are taken.
     pub fn assign(&mut self, pod: &str) -> Option<Ipv4Addr> {
         if let Some(&address) = self.pods.get(pod) {
             return Some(address);
         }
         let taken: BTreeSet<Ipv4Addr> = self.pods.values().copied().collect();
-        let node = self.node();
+        let node = node_of(self.range);
         let free = |address: &Ipv4Addr| *address != node && !taken.contains(address);
         let hosts = || self.range.hosts();
         let address = hosts()
@@ -271,7 +266,9 @@ mod tests {
             .map(|number| addresses.assign(&number.to_string()).unwrap())
             .collect();
         assert_eq!(given.len(), 253);
-        assert!(!given.contains(&addresses.node()) && !given.contains(&Ipv4Addr::new(10, 42, 7, 255)));
+        assert!(
+            !given.contains(&node_of(addresses.range)) && !given.contains(&Ipv4Addr::new(10, 42, 7, 255))
+        );
         assert_eq!(addresses.assign("one too many"), None);
         assert_eq!(
             addresses.assign("17"),

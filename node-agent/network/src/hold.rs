@@ -118,7 +118,7 @@ impl SynResponder {
             config: config.clone(),
             added: added.clone(),
             uplink_address: egress.uplink_address,
-            egress: egress.status(),
+            egress: egress.status.clone(),
             outbound: egress.outbound(),
             proxy,
             hosts: RwLock::default(),

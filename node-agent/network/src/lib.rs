@@ -240,7 +240,7 @@ impl PodNetwork {
         let in_use = node::is_kept(&config.dir).map_err(Error::during("find the node namespace"))?;
         let addresses = Addresses::load(&config.dir.join(ADDRESSES), config.pod_cidr.v4, in_use)
             .map_err(Error::during("read the addresses in use"))?;
-        let node_address = config.pod_cidr.pair(addresses.node());
+        let node_address = config.pod_cidr.pair(config.pod_cidr.node());
         let host =
             Namespace::current("host").map_err(Error::during("start a thread in the host namespace"))?;
         let node = node::find_or_create("node", &mount_point(&config.dir))
@@ -292,7 +292,7 @@ impl PodNetwork {
             |name| SharedThread::start(name, &node).map_err(Error::during("start a thread for pods"));
         let dialers = start_thread("pods")?;
         let builders = start_thread("attach")?;
-        let is_world_routed = egress.status().borrow().mode != EgressMode::Sockets;
+        let is_world_routed = egress.status.borrow().mode != EgressMode::Sockets;
         let neighbours = run_in(&host, origin::HostNeighbours::open).await?;
         let network = Self {
             added,
@@ -306,7 +306,7 @@ impl PodNetwork {
             stand_in: stand_in::StandIn::default(),
             neighbours,
             pods_changed: tokio::sync::Notify::new(),
-            egress_status: egress.status(),
+            egress_status: egress.status.clone(),
             peer_network: peer_network::PeerNetwork::new(is_world_routed),
             egress: tokio::sync::Mutex::new(Some(egress)),
             rules,
@@ -362,12 +362,8 @@ impl PodNetwork {
         }
     }
 
-    /// Returns the egress mode. IPv6 always uses sockets.
-    pub fn egress(&self) -> EgressMode {
-        self.egress_status.borrow().mode
-    }
-
-    /// Returns a watch of the egress status, which changes when a firewall appears on the host.
+    /// Returns a watch of IPv4's egress, which changes when a firewall appears on the host. IPv6 always uses
+    /// sockets.
     pub fn egress_status(&self) -> watch::Receiver<EgressStatus> {
         self.egress_status.clone()
     }
@@ -563,7 +559,10 @@ impl PodNetwork {
     async fn try_enforce(&self, rules: &policy::Rules) -> Result<(), Error> {
         let staged = self.policy_tables.stage(rules).await?;
         let tables = Arc::clone(&self.policy_tables);
-        let denials = self.translation.as_deref().map(Translation::denials);
+        let denials = self
+            .translation
+            .as_ref()
+            .map(|translation| translation.denials.clone());
         run_in(&self.node, move || {
             let Some(denials) = denials else {
                 return tables.activate(staged, false).map(drop);

@@ -26,7 +26,7 @@ use tokio::sync::Semaphore;
 
 use crate::{
     Error,
-    netlink::{Netlink, Request, attribute, ip_address, text},
+    netlink::{Netlink, Reply, Request, attribute, ip_address, text},
     nftables::Family,
 };
 
@@ -225,7 +225,7 @@ pub(crate) async fn wait_until_running(namespace: &Namespace, name: &str) -> Res
         let found = namespace
             .run(move || find(&wanted))
             .await
-            .and_then(|found| found)
+            .flatten()
             .map_err(refused)?;
         match found {
             Some(interface) if interface.running => return Ok(()),
@@ -404,20 +404,25 @@ pub(crate) fn remove_route(route: &Route) -> Result<(), Error> {
     execute_ignoring(libc::ESRCH, &[request])
 }
 
+/// Returns the entry of the routing tables that `address` matches; `None` if it has no route.
+pub(crate) fn matching_route(netlink: &mut Netlink, address: IpAddr) -> io::Result<Option<Reply>> {
+    let mut message = Route::new(address).message();
+    message.header.flags = RouteFlags::FibMatch;
+    let request = Request::route("find a route", 0, &RouteNetlinkMessage::GetRoute(message));
+    match netlink.query(&request) {
+        Err(error) if error.raw_os_error() == Some(libc::ENETUNREACH) => Ok(None),
+        other => Ok(other?.pop()),
+    }
+}
+
 /// Whether the calling thread's namespace has a route for `address`, other than the default one, that leads
 /// to another interface than this.
 pub(crate) fn leads_elsewhere(address: IpAddr, interface: u32) -> Result<bool, Error> {
     // After struct rtmsg, whose second byte is the length of the destination's prefix; RTA_OIF.
     const HEADER_BYTES: usize = 12;
-    let mut message = Route::new(address).message();
-    message.header.flags = RouteFlags::FibMatch;
-    let what = format!("find the route to {address}");
-    let request = Request::route(&what, 0, &RouteNetlinkMessage::GetRoute(message));
-    let routes = match open().and_then(|mut netlink| netlink.query(&request)) {
-        Err(error) if error.raw_os_error() == Some(libc::ENETUNREACH) => Vec::new(),
-        other => other.map_err(Error::during(&what))?,
-    };
-    Ok(routes.iter().any(|route| {
+    let route = open().and_then(|mut netlink| matching_route(&mut netlink, address));
+    let route = route.map_err(Error::during(&format!("find the route to {address}")))?;
+    Ok(route.is_some_and(|route| {
         let device = attribute(route.body.get(HEADER_BYTES..).unwrap_or_default(), 4);
         route.body[1] > 0 && device != Some(&interface.to_ne_bytes())
     }))
@@ -473,23 +478,26 @@ pub(crate) fn sysctl(name: &str, value: &str) -> io::Result<()> {
     written.map_err(|error| io::Error::new(error.kind(), format!("net/{name}={value}: {error}")))
 }
 
+/// Writes sysctls like [`sysctl`]. `operation` names them in an error.
+pub(crate) fn sysctls(operation: &str, settings: &[(&str, &str)]) -> Result<(), Error> {
+    let write = |&(name, value): &(&str, &str)| sysctl(name, value).map_err(Error::during(operation));
+    settings.iter().try_for_each(write)
+}
+
 /// Enables IPv6 on new interfaces of the calling thread's namespace, with only the addresses that we assign:
 /// none from router advertisements, and none derived from the hardware address.
 pub(crate) fn use_given_ipv6() -> Result<(), Error> {
     // `addr_gen_mode` 1 is IN6_ADDR_GEN_MODE_NONE, which turns link-local addresses off.
     let settings = [
-        ("disable_ipv6", "0"),
-        ("accept_ra", "0"),
-        ("autoconf", "0"),
-        ("addr_gen_mode", "1"),
-        ("accept_dad", "0"),
-        ("accept_redirects", "0"),
-        ("router_solicitations", "0"),
+        ("ipv6/conf/default/disable_ipv6", "0"),
+        ("ipv6/conf/default/accept_ra", "0"),
+        ("ipv6/conf/default/autoconf", "0"),
+        ("ipv6/conf/default/addr_gen_mode", "1"),
+        ("ipv6/conf/default/accept_dad", "0"),
+        ("ipv6/conf/default/accept_redirects", "0"),
+        ("ipv6/conf/default/router_solicitations", "0"),
     ];
-    for (name, value) in settings {
-        sysctl(&format!("ipv6/conf/default/{name}"), value).map_err(Error::during("set up IPv6"))?;
-    }
-    Ok(())
+    sysctls("set up IPv6", &settings)
 }
 
 /// Sets a sysctl that the network works without, and only logs a failure. A kernel may lack the sysctl, as

@@ -49,7 +49,7 @@ pub(crate) struct LogSocket(Netlink);
 impl LogSocket {
     /// Registers the socket with the current tokio runtime.
     pub fn watched(self) -> io::Result<Log> {
-        self.0.set_non_blocking(true)?;
+        rustix::io::ioctl_fionbio(&self.0, true)?;
         let again = self.0.as_fd().try_clone_to_owned()?;
         let readable = skiff_tasks::watch_readable(again)?;
         Ok(Log {

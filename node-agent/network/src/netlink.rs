@@ -223,11 +223,6 @@ impl Netlink {
         })
     }
 
-    /// Sets whether [`Netlink::receive`] returns at once.
-    pub fn set_non_blocking(&self, yes: bool) -> io::Result<()> {
-        self.socket.set_nonblocking(yes)
-    }
-
     /// Sends all requests at once and waits for the answers to those that want one. All are executed; the
     /// first error that is not `harmless` is returned.
     pub fn execute(

@@ -109,10 +109,7 @@ pub(crate) fn set_sysctls() -> Result<(), Error> {
         // The ports of the proxy's ended connections are free again after a second.
         ("ipv4/tcp_tw_reuse", "1"),
     ];
-    for (name, value) in settings {
-        link::sysctl(name, value).map_err(Error::during("set up the node namespace"))?;
-    }
-    Ok(())
+    link::sysctls("set up the node namespace", &settings)
 }
 
 /// Sets the calling thread's namespace up as the node's. Idempotent.
@@ -186,9 +183,7 @@ fn set_up_ipv6() -> Result<(), Error> {
         // Service addresses are local as a range, which bind(2) does not know of in this family.
         ("ipv6/ip_nonlocal_bind", "1"),
     ];
-    for (name, value) in settings {
-        link::sysctl(name, value).map_err(Error::during("set up IPv6 in the node namespace"))?;
-    }
+    link::sysctls("set up IPv6 in the node namespace", &settings)?;
     // Neighbour discovery uses link-local addresses. Any other packet from such an address is dropped: it
     // would pass for an outsider's, to which no policy applies.
     let guard = vec![

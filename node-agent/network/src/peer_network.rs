@@ -107,7 +107,7 @@ impl PodNetwork {
 
     /// How packets get into the tunnel; none while it is not open.
     pub fn tunnel_kind(&self) -> Option<TunnelKind> {
-        self.peer_network.tunnel().as_deref().map(Tunnel::kind).cloned()
+        Some(self.peer_network.tunnel()?.kind.clone())
     }
 
     /// Sets the other nodes. The MTU of pods follows the smallest path MTU to any of them.
@@ -163,8 +163,7 @@ impl PodNetwork {
         self.peer_network
             .tunnel()
             .as_deref()
-            .map(Tunnel::handshakes)
-            .unwrap_or_default()
+            .map_or_default(Tunnel::handshakes)
     }
 
     /// Names of the peers that UDP does not reach and that [`PodNetwork::carry`] does nothing for yet.
@@ -172,8 +171,7 @@ impl PodNetwork {
         self.peer_network
             .tunnel()
             .as_deref()
-            .map(Tunnel::unreached)
-            .unwrap_or_default()
+            .map_or_default(Tunnel::unreached)
     }
 
     /// Names of the peers whose packets are carried by a stream now.
@@ -181,8 +179,7 @@ impl PodNetwork {
         self.peer_network
             .tunnel()
             .as_deref()
-            .map(Tunnel::carried)
-            .unwrap_or_default()
+            .map_or_default(Tunnel::carried)
     }
 
     /// Has `stream`, whose other end does the same, carry the packets of a peer, which stay encrypted.

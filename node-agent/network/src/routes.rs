@@ -4,10 +4,7 @@
 use std::{collections::HashMap, fmt, io, net::IpAddr};
 
 use ipnet::IpNet;
-use netlink_packet_route::{
-    RouteNetlinkMessage,
-    route::{RouteFlags, RouteMessage},
-};
+use netlink_packet_route::{RouteNetlinkMessage, route::RouteMessage};
 
 use crate::{
     DualRange, egress, link,
@@ -23,16 +20,10 @@ const MIN_PREFIX_LEN: u8 = 8;
 /// Whether `address` is the host's own, or on a network to which it has a route. Default routes and skiff's
 /// routes do not count. `netlink` is a socket of the host namespace.
 pub(crate) fn is_on_host_network(netlink: &mut Netlink, address: IpAddr) -> io::Result<bool> {
-    let mut message = link::Route::new(address).message();
-    message.header.flags = RouteFlags::FibMatch;
-    let request = Request::route("find a route", 0, &RouteNetlinkMessage::GetRoute(message));
-    let replies = match netlink.query(&request) {
-        Err(error) if error.raw_os_error() == Some(libc::ENETUNREACH) => return Ok(false),
-        other => other?,
+    let Some(reply) = link::matching_route(netlink, address)? else {
+        return Ok(false);
     };
-    let route = replies
-        .first()
-        .and_then(|reply| reply.body.split_first_chunk::<HEADER_BYTES>());
+    let route = reply.body.split_first_chunk::<HEADER_BYTES>();
     let (&[_, prefix, _, _, _, _, _, kind, ..], attributes) = route.ok_or(io::ErrorKind::InvalidData)?;
     if kind != libc::RTN_UNICAST || prefix < MIN_PREFIX_LEN {
         return Ok(kind == libc::RTN_LOCAL);

@@ -93,12 +93,7 @@ impl PodNetwork {
         }
         let failed = Error::during("write the routes of hostNetwork pods");
         let cluster = self.cluster_networks();
-        let host = self
-            .host
-            .run(HostRoutes::read)
-            .await
-            .and_then(|read| read)
-            .map_err(failed)?;
+        let host = self.host.run(HostRoutes::read).await.flatten().map_err(failed)?;
         let mut overlaps: Vec<IpNet> = host.networks.iter().map(|network| network.range).collect();
         overlaps.retain(|own| cluster.iter().any(|range| range.contains(own)));
         let lines = overlaps.iter().map(|range| format!("host {range}\n"));

@@ -35,13 +35,10 @@ pub(crate) fn start(context: &Context, proxy: &Proxy) {
 /// Returns the lines of all namespaces, or `None` if the server did not answer.
 async fn read(api: Api<ConfigMap>) -> Option<String> {
     match timeout(READ_TIMEOUT, api.get_opt(CONFIG_MAP)).await.ok()? {
-        Ok(map) => Some(
-            map.unwrap_or_default()
-                .data
-                .unwrap_or_default()
-                .into_values()
-                .collect(),
-        ),
+        Ok(map) => {
+            let by_namespace = map.and_then(|map| map.data).unwrap_or_default();
+            Some(by_namespace.into_values().collect())
+        }
         Err(error) => {
             tracing::debug!(%error, "cannot read the ACME challenges");
             None

@@ -8,10 +8,7 @@ use std::{collections::BTreeMap, fs, io, path::PathBuf, sync::Arc};
 
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::{
-    Api,
-    runtime::watcher::{self, Event},
-};
+use kube::{Api, runtime::watcher};
 use parking_lot::Mutex;
 use skiff_netns_proxy::dns::{
     Dns,
@@ -30,6 +27,7 @@ use tracing::{info, warn};
 use crate::{
     context::Context,
     events::{Finder, Problem},
+    mirror::Mirror,
 };
 
 type Parse = fn(&BTreeMap<String, String>, &Cluster) -> Result<(Custom, Vec<custom::Error>), custom::Error>;
@@ -110,16 +108,13 @@ fn apply(loaders: &[Loader], dns: &Dns) {
 #[tracing::instrument(name = "custom DNS", skip_all, fields(config_map = name))]
 async fn follow(api: Api<ConfigMap>, name: &'static str, apply: impl Fn(ConfigMap)) {
     let selector = format!("metadata.name={name}");
-    let mut changes = retry::watch(api, watcher::Config::default().fields(&selector));
-    let mut listed: Option<ConfigMap> = None;
-    while let Some(event) = changes.next().await {
-        match event {
-            Event::Init => listed = None,
-            Event::InitApply(map) => listed = Some(map),
-            Event::InitDone => apply(listed.take().unwrap_or_default()),
-            Event::Apply(map) => apply(map),
-            Event::Delete(_) => apply(ConfigMap::default()),
-        }
+    let mut mirror = Mirror::new(
+        retry::watch(api, watcher::Config::default().fields(&selector)),
+        Some,
+    );
+    loop {
+        mirror.changed().await;
+        apply(mirror.store.objects.values().next().cloned().unwrap_or_default());
     }
 }
 

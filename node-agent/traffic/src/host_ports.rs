@@ -201,7 +201,6 @@ pub(crate) fn host_ports(pod: &Pod, ip: Ipv4Addr, default_address: Option<IpAddr
                     "{namespace}/{pod_name}:hostport:{host_port}:{protocol:?}:{at}:{}",
                     uid(pod)
                 ),
-                addresses: Vec::new(),
                 ports: vec![skiff_netns_proxy::Port {
                     name: String::new(),
                     protocol,
@@ -212,10 +211,8 @@ pub(crate) fn host_ports(pod: &Pod, ip: Ipv4Addr, default_address: Option<IpAddr
                         terminating: false,
                     }],
                 }],
-                affinity: None,
                 host_addresses: address.or(default_address).into_iter().collect(),
-                external: Vec::new(),
-                clients: None,
+                ..Service::default()
             })
         })
         .filter(|service| names.insert(service.name.clone()))

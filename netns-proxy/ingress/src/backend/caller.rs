@@ -14,7 +14,7 @@ use crate::refusal::Refusal;
 #[derive(Default)]
 pub(crate) struct Caller {
     /// `None` for a monitor's request, and for a group without a Service.
-    activity_guard: Option<ActivityGuard>,
+    activity: Option<ActivityGuard>,
     obstacle: Obstacle,
 }
 
@@ -43,23 +43,23 @@ impl Caller {
             return Self::default();
         }
         Self {
-            activity_guard: Some(service.gate.enter(service.port, client, group.reach().into())),
+            activity: Some(service.gate.enter(service.port, client, group.reach().into())),
             obstacle: Obstacle::Absent,
         }
     }
 
     pub(super) fn is_held(&self) -> bool {
-        self.activity_guard.as_ref().is_some_and(ActivityGuard::is_held)
+        self.activity.as_ref().is_some_and(ActivityGuard::is_held)
     }
 
     /// Whether the backends are incomplete, or may have been withdrawn while this process drains.
     pub(super) fn must_wait(&self) -> bool {
-        self.activity_guard.as_ref().is_some_and(ActivityGuard::must_wait)
+        self.activity.as_ref().is_some_and(ActivityGuard::must_wait)
     }
 
     pub(super) fn connected(&mut self) {
-        if let Some(activity_guard) = &mut self.activity_guard {
-            activity_guard.connected();
+        if let Some(activity) = &mut self.activity {
+            activity.connected();
         }
     }
 
@@ -87,17 +87,17 @@ impl Caller {
         } else {
             refusal
         };
-        let activity_guard = self.activity_guard.as_mut().ok_or(unheld)?;
+        let activity = self.activity.as_mut().ok_or(unheld)?;
         let may_pass = match std::mem::take(&mut self.obstacle) {
             Obstacle::Absent => true,
-            Obstacle::Denied => activity_guard.outlasts_denial(),
+            Obstacle::Denied => activity.outlasts_denial(),
             Obstacle::Handshake => false,
         };
         // A group that has been removed gets no more endpoints.
         if !may_pass || refusal == Refusal::Overloaded || group.service.load().is_none() {
             return Err(refusal);
         }
-        match activity_guard.wait(has_backends).await {
+        match activity.wait(has_backends).await {
             Ok(Next::Retry) => Ok(None),
             Ok(Next::Successor(socket)) => TcpStream::from_std(socket)
                 .map(Some)

@@ -113,30 +113,22 @@ impl Exchange {
         });
     }
 
-    /// Tells the route's owner why its authentication server failed, unless that has been done lately.
-    pub(super) fn report_auth_server(&self, fault: Fault) {
-        if let Some(sink) = self.worker().proxy.faults.get()
-            && self
-                .stats()
-                .update(|counters| counters.reported.insert(fault, Instant::now()))
-        {
-            sink.report_auth_server(&self.target.route, fault);
+    /// Tells the route's owner why its backend failed.
+    pub(super) fn report(&self, fault: Fault) {
+        if let Some(choice) = self.choice {
+            self.report_for(Some(&self.rule().backends[choice.index].service), fault);
         }
     }
 
-    /// Tells the route's owner why its backend failed, unless that has been done lately.
-    pub(super) fn report(&self, fault: Fault) {
+    /// Tells the route's owner why `service` failed, or without one its authentication server, unless that
+    /// has been done lately.
+    pub(super) fn report_for(&self, service: Option<&str>, fault: Fault) {
         if let Some(sink) = self.worker().proxy.faults.get()
-            && let Some(choice) = self.choice
             && self
                 .stats()
                 .update(|counters| counters.reported.insert(fault, Instant::now()))
         {
-            sink.report(
-                &self.target.route,
-                &self.rule().backends[choice.index].service,
-                fault,
-            );
+            sink.report(&self.target.route, service, fault);
         }
     }
 

@@ -39,7 +39,7 @@ pub(super) async fn ask(
     let response::Parts { status, headers, .. } = decision.map_err(|error| {
         debug!(route = exchange.target.route.owner, %error, "the authentication server gave no answer");
         if let Refusal::BadGateway(fault) = error {
-            exchange.report_auth_server(fault);
+            exchange.report_for(None, fault);
         }
         match error {
             Refusal::ForeignAuthServer | Refusal::OverMemory => error,
@@ -99,21 +99,16 @@ fn subrequest(
         facts.authority(),
         facts.target(),
     ];
+    let text = |parts: &[&str]| Text::concat(request, parts);
     for (name, value) in [
-        ("x-original-url", Text::concat(request, &url)?),
-        ("x-original-uri", Text::concat(request, &[facts.target()])?),
-        (
-            "x-original-method",
-            Text::concat(request, &[facts.method.as_str()])?,
-        ),
+        ("x-original-url", text(&url)?),
+        ("x-original-uri", text(&[facts.target()])?),
+        ("x-original-method", text(&[facts.method.as_str()])?),
         (
             "x-auth-request-redirect",
             url::expand(request, &auth.return_to, facts, None)?,
         ),
-        (
-            "x-sent-from",
-            Text::concat(request, &["nginx-ingress-controller"])?,
-        ),
+        ("x-sent-from", text(&["nginx-ingress-controller"])?),
     ] {
         let name = HeaderName::from_static(name);
         headers::remove_spellings(&mut head.headers, &name);

@@ -106,7 +106,7 @@ pub(crate) async fn handle(
     let (mut response, mut rest) = match outcome.and_then(|response| accept(response, upgrade)) {
         Ok(accepted) => accepted,
         Err(answer) => {
-            if let Some(fault) = answer.fault {
+            if let Some(Refusal::BadGateway(fault)) = answer.refusal {
                 exchange.report(fault);
             }
             (answer.into_response(is_head), Rest::Nothing)

@@ -14,7 +14,7 @@ use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 
 use super::{Exchange, Text};
-use crate::{Fault, refusal::Refusal};
+use crate::refusal::Refusal;
 
 pub(super) type BodyError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -22,8 +22,8 @@ pub(super) type BodyError = Box<dyn std::error::Error + Send + Sync>;
 pub(super) struct Answer {
     pub status: StatusCode,
     pub headers: Vec<(HeaderName, HeaderValue)>,
-    /// The reason for a 502.
-    pub fault: Option<Fault>,
+    /// The refusal that the response stands for.
+    pub refusal: Option<Refusal>,
     text: Option<String>,
 }
 
@@ -32,7 +32,7 @@ impl Answer {
         Self {
             status,
             headers: Vec::new(),
-            fault: None,
+            refusal: None,
             text: None,
         }
     }
@@ -73,7 +73,7 @@ impl Answer {
 impl From<Refusal> for Answer {
     fn from(refusal: Refusal) -> Self {
         Self {
-            fault: refusal.fault(),
+            refusal: Some(refusal),
             ..Self::text(refusal.status(), format!("{}: {refusal}\n", refusal.status()))
         }
     }

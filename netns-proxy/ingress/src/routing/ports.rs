@@ -149,8 +149,7 @@ impl Ports {
                     .and_then(|(_, listeners)| listeners.get(&spec.host));
                 let config = known
                     .filter(|known| known.spec.mode == spec.mode)
-                    .map(|known| Arc::clone(&known.config))
-                    .unwrap_or_default();
+                    .map_or_default(|known| Arc::clone(&known.config));
                 let (first, listeners) = new
                     .by_address
                     .entry(key)

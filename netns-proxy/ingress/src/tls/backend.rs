@@ -10,18 +10,15 @@ use std::{
 };
 
 use rustls::{
-    CertificateError, DigitallySignedStruct, SignatureScheme,
+    CertificateError,
     client::{
-        Resumption,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor, verify_server_name,
+        Resumption, danger::ServerCertVerifier, verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
-    crypto::{verify_tls12_signature, verify_tls13_signature},
-    pki_types::{CertificateDer, ServerName, UnixTime},
+    pki_types::ServerName,
     server::ParsedCertificate,
     sign::SingleCertAndKey,
 };
-use skiff_socket::tls::signature_algorithms;
+use skiff_socket::tls::{PresentedChain, RuleVerifier, signature_algorithms};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use x509_parser::{extensions::GeneralName, parse_x509_certificate};
@@ -80,7 +77,7 @@ impl BackendTls {
         alpn: Option<&str>,
     ) -> io::Result<TlsStream<T>> {
         let verifier: Arc<dyn ServerCertVerifier> = match self.options.roots {
-            Some(_) => self.options.clone(),
+            Some(_) => Arc::clone(&self.options).verifier(),
             None => Arc::new(AnyServer),
         };
         let builder = skiff_socket::tls::client_with(verifier);
@@ -100,15 +97,13 @@ impl BackendTls {
     }
 }
 
-impl ServerCertVerifier for BackendTlsOptions {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        _: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
+impl BackendTlsOptions {
+    fn verifier(self: Arc<Self>) -> Arc<dyn ServerCertVerifier> {
+        RuleVerifier::new(move |shown: PresentedChain<'_>| self.verify(shown))
+    }
+
+    fn verify(&self, shown: PresentedChain<'_>) -> Result<(), rustls::Error> {
+        let leaf = shown.certificate;
         let roots = self.roots.as_ref().ok_or(CertificateError::UnknownIssuer)?;
         let parsed = ParsedCertificate::try_from(leaf)?;
         let (_, fields) = parse_x509_certificate(leaf).map_err(|_| CertificateError::BadEncoding)?;
@@ -116,6 +111,9 @@ impl ServerCertVerifier for BackendTlsOptions {
         // and webpki does not.
         if !(roots.given.iter().any(|root| root == leaf) && fields.validity().is_valid()) {
             let algorithms = signature_algorithms().all;
+            let PresentedChain {
+                intermediates, now, ..
+            } = shown;
             verify_server_cert_signed_by_trust_anchor(&parsed, &roots.store, intermediates, now, algorithms)?;
         }
         // A malformed extension lists no name, and so matches none.
@@ -127,7 +125,7 @@ impl ServerCertVerifier for BackendTlsOptions {
         };
         let mut wanted = self.subject_names.iter();
         if self.subject_names.is_empty() {
-            verify_server_name(&parsed, server_name)?;
+            verify_server_name(&parsed, shown.name)?;
         } else if !wanted.any(|name| match name {
             SubjectName::Uri(uri) => lists(GeneralName::URI(uri)),
             SubjectName::Dns(host) => {
@@ -138,29 +136,7 @@ impl ServerCertVerifier for BackendTlsOptions {
         }) {
             return Err(CertificateError::NotValidForName.into());
         }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, leaf, signed, signature_algorithms())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, leaf, signed, signature_algorithms())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        signature_algorithms().supported_schemes()
+        Ok(())
     }
 }
 
@@ -168,7 +144,11 @@ impl ServerCertVerifier for BackendTlsOptions {
 mod tests {
     use std::time::Duration;
 
-    use rustls::{RootCertStore, internal::msgs::codec::Codec as _, pki_types::pem::PemObject as _};
+    use rustls::{
+        DigitallySignedStruct, RootCertStore, SignatureScheme,
+        internal::msgs::codec::Codec as _,
+        pki_types::{CertificateDer, UnixTime, pem::PemObject as _},
+    };
 
     use super::*;
 
@@ -193,11 +173,12 @@ mod tests {
             }),
             ..BackendTlsOptions::default()
         };
+        let verifier = Arc::new(options).verifier();
         let (_, fields) = parse_x509_certificate(&leaf).unwrap();
         let issued = fields.validity().not_before.timestamp().unsigned_abs();
         let now = UnixTime::since_unix_epoch(Duration::from_secs(issued + 60));
         let verify = |name: &'static str| {
-            options.verify_server_cert(&leaf, &[], &ServerName::try_from(name).unwrap(), &[], now)
+            verifier.verify_server_cert(&leaf, &[], &ServerName::try_from(name).unwrap(), &[], now)
         };
         verify("backend.test").unwrap();
         verify("other.test").unwrap_err();
@@ -206,8 +187,8 @@ mod tests {
     #[test]
     fn a_p521_signature_of_the_handshake_is_offered_and_verified() {
         let scheme = SignatureScheme::ECDSA_NISTP521_SHA512;
-        let options = BackendTlsOptions::default();
-        assert!(options.supported_verify_schemes().contains(&scheme));
+        let verifier = Arc::new(BackendTlsOptions::default()).verifier();
+        assert!(verifier.supported_verify_schemes().contains(&scheme));
         // ring cannot sign on P-521, so the CA's signature of the certificate stands in for that of a
         // handshake.
         let [authority, leaf] = p521_chain();
@@ -217,8 +198,8 @@ mod tests {
         encoded.extend_from_slice(&fields.signature_value.data);
         let signed = DigitallySignedStruct::read_bytes(&encoded).unwrap();
         for (message, is_valid) in [(fields.tbs_certificate.as_ref(), true), (&b"other"[..], false)] {
-            let tls12 = options.verify_tls12_signature(message, &authority, &signed);
-            let tls13 = options.verify_tls13_signature(message, &authority, &signed);
+            let tls12 = verifier.verify_tls12_signature(message, &authority, &signed);
+            let tls13 = verifier.verify_tls13_signature(message, &authority, &signed);
             assert_eq!([tls12.is_ok(), tls13.is_ok()], [is_valid; 2]);
         }
     }

@@ -32,12 +32,10 @@ use crate::{
 struct Recorded(Mutex<Vec<Fault>>);
 
 impl FaultSink for Recorded {
-    fn report(&self, route: &Route, service: &str, fault: Fault) {
-        assert_eq!((&*route.owner, service), ("shop/front", "shop/web"));
-        self.0.lock().push(fault);
-    }
-
-    fn report_auth_server(&self, _: &Route, fault: Fault) {
+    fn report(&self, route: &Route, service: Option<&str>, fault: Fault) {
+        if let Some(service) = service {
+            assert_eq!((&*route.owner, service), ("shop/front", "shop/web"));
+        }
         self.0.lock().push(fault);
     }
 }

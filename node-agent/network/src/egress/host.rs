@@ -16,7 +16,6 @@ use tracing::warn;
 use super::uplink::{Names, UPLINK};
 use crate::{
     Config, Error, PodAddress,
-    address::Addresses,
     link::{self, Route},
     nftables::{self, Chain, Family, Hook, Rule, Table},
     pod, run_in,
@@ -40,7 +39,7 @@ pub(super) async fn grant_access(
 ) -> Result<(), Error> {
     names.connect(node, host).await?;
     let own = address(config);
-    let of_node = config.pod_cidr.pair(Addresses::new(config.pod_cidr.v4).node());
+    let of_node = config.pod_cidr.pair(config.pod_cidr.node());
     run_in(node, move || {
         nftables::replace(&own.all().map(inbound_drop_table).collect::<Vec<_>>())?;
         let index = link::index_of(UPLINK)?;

@@ -142,12 +142,8 @@ pub(super) fn log_requests(family: Family) -> Rule {
     requests(family).log(group(family)).drop()
 }
 
-/// Returns the rule that drops echo requests where they cannot be logged.
-pub(super) fn drop_requests(family: Family) -> Rule {
-    requests(family).drop()
-}
-
-fn requests(family: Family) -> Rule {
+/// Returns the rule that matches echo requests.
+pub(super) fn requests(family: Family) -> Rule {
     let numbers = numbers(family);
     Rule::new().icmp(numbers.protocol, numbers.echo_request)
 }
@@ -186,7 +182,7 @@ pub(super) async fn start(family: Family, relay: &Relay) -> Result<Task, Error> 
         Log::open(&[group(family)], MAX_PACKET_BYTES)
     });
     let opened = opened.await?;
-    let carrier = Arc::new(EchoRelay {
+    let echoes = Arc::new(EchoRelay {
         log: opened
             .watched()
             .map_err(Error::during("watch for echo requests"))?,
@@ -199,7 +195,7 @@ pub(super) async fn start(family: Family, relay: &Relay) -> Result<Task, Error> 
         refusal_warning: Once::new(),
     });
     // The task ends when the process retires, because the successor needs the nflog group.
-    Ok(Task::from(tokio::spawn(carrier.run())))
+    Ok(Task::from(tokio::spawn(echoes.run())))
 }
 
 impl EchoRelay {

@@ -89,7 +89,7 @@ pub struct Status {
 /// The running egress, which stops forwarding when dropped.
 pub(crate) struct Egress {
     ipv4: Ipv4Egress,
-    status: watch::Receiver<Status>,
+    pub status: watch::Receiver<Status>,
     /// Watches the host's firewall if `ipv4` is masquerading.
     watcher: Option<AbortOnDropHandle<()>>,
     /// The cluster's address families.
@@ -216,11 +216,6 @@ impl Egress {
     /// The TCP half of egress by sockets.
     pub fn outbound(&self) -> Arc<Outbound> {
         Arc::clone(&self.relay.outbound)
-    }
-
-    /// Returns a watch of the IPv4 egress status.
-    pub fn status(&self) -> watch::Receiver<Status> {
-        self.status.clone()
     }
 
     /// Removes the egress state from both namespaces.
@@ -521,7 +516,7 @@ fn to_sockets(family: Family, listeners: Listeners) -> [Rule; 3] {
         if listeners.echo {
             icmp::log_requests(family)
         } else {
-            icmp::drop_requests(family)
+            icmp::requests(family).drop()
         },
     ]
 }

@@ -127,11 +127,7 @@ impl Launcher {
         let log = log.map_err(Error::during("write the log of pasta"))?;
         let mut command = self.command(log);
         // On a thread that lives as long as the process: it is the parent whose death ends pasta.
-        let spawned = self
-            .host
-            .run(move || command.spawn())
-            .await
-            .and_then(|spawned| spawned);
+        let spawned = self.host.run(move || command.spawn()).await.flatten();
         let running = spawned.and_then(PastaProcess::new);
         let running = running.map_err(Error::during("start pasta"))?;
         *self.current.lock() = Arc::downgrade(&running.child);
@@ -185,12 +181,7 @@ impl Launcher {
     async fn connect(&self) -> Result<(), Error> {
         let appears = async {
             loop {
-                match self
-                    .node
-                    .run(|| link::find(INTERFACE))
-                    .await
-                    .and_then(|found| found)
-                {
+                match self.node.run(|| link::find(INTERFACE)).await.flatten() {
                     Ok(Some(_)) => return Ok(()),
                     Ok(None) => tokio::time::sleep(Duration::from_millis(5)).await,
                     Err(source) => return Err(Error::new("find the interface of pasta", source)),

@@ -107,7 +107,7 @@ impl Names {
         let uplink = node
             .run(|| link::find(UPLINK))
             .await
-            .and_then(|found| found)
+            .flatten()
             .map_err(Error::during("find the uplink interface"))?;
         let into: OwnedFd = node
             .as_fd()

@@ -7,13 +7,10 @@ use super::{
 use crate::{
     Error,
     netlink::{Attributes, Netlink},
+    tunnel::offload::{ACK, RST, SYN},
 };
 
 const META_IIF: u32 = 4;
-
-const SYN: u8 = 0x02;
-const RST: u8 = 0x04;
-const ACK: u8 = 0x10;
 
 /// `NFT_TABLE_F_OWNER`, Linux 5.12.
 const TABLE_IS_OWNED: u32 = 2;

@@ -454,6 +454,7 @@ impl Chain {
             rules,
         }
     }
+
     /// A chain at a hook.
     pub fn at(hook: Hook, name: &str, rules: Vec<Rule>) -> Self {
         Self {
@@ -529,15 +530,8 @@ fn transact_on(netlink: &mut Netlink, mut changes: Vec<Request>) -> Result<(), E
         last.flags |= NLM_F_ACK;
     }
     let [high, low] = SUBSYSTEM.to_be_bytes();
-    let mark = |kind| {
-        Request::netfilter(
-            "change nftables",
-            kind,
-            0,
-            [0, 0, high, low],
-            &Attributes::default(),
-        )
-    };
+    let none = Attributes::default();
+    let mark = |kind| Request::netfilter("change nftables", kind, 0, [0, 0, high, low], &none);
     let mut requests = vec![mark(BATCH_BEGIN)];
     requests.extend(changes);
     requests.push(mark(BATCH_END));
@@ -548,13 +542,8 @@ fn remove_requests(name: &str, family: Family) -> [Request; 2] {
     // The table is created first, so that deleting it cannot fail.
     [("create", NEWTABLE, NLM_F_CREATE), ("remove", DELTABLE, 0)].map(|(verb, kind, flags)| {
         let table = Attributes::default().text(1, name);
-        message(
-            &format!("{verb} nftables table {name}"),
-            family,
-            kind,
-            flags,
-            table,
-        )
+        let what = format!("{verb} nftables table {name}");
+        message(&what, family, kind, flags, table)
     })
 }
 

@@ -16,6 +16,8 @@ use super::{
 };
 use crate::netlink::{Attributes, Netlink, attribute, attributes, text};
 
+/// The type of NAT that rewrites the destination.
+const DESTINATION: u32 = 1;
 const GETRULE: u16 = 7;
 const DELSETELEM: u16 = 14;
 
@@ -227,7 +229,6 @@ impl Rule {
 
     /// Translates the connection's destination to `to`.
     pub fn translate_to(self, to: SocketAddr) -> Self {
-        const DESTINATION: u32 = 1;
         let registers = Attributes::default()
             .number(1, DESTINATION)
             .number(2, Family::from_ip(to.ip()).number().into())
@@ -241,7 +242,6 @@ impl Rule {
     /// Translates the connection's destination to the address in `range` with the same host part. The port
     /// stays.
     pub fn translate_into(self, range: ipnet::Ipv4Net) -> Self {
-        const DESTINATION: u32 = 1;
         let registers = Attributes::default()
             .number(1, DESTINATION)
             .number(2, Family::V4.number().into())
@@ -426,17 +426,9 @@ fn counter(rule: &[u8]) -> Option<Counter> {
     })
 }
 
-/// The time from a request to its reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Span {
-    /// The connection's mark.
-    pub mark: u32,
-    pub time: Duration,
-}
-
-/// Removes and returns the spans that rules have recorded in the set `times` of a table of the calling
-/// thread's namespace.
-pub(crate) fn take_spans(table: &str, times: &str) -> io::Result<Vec<Span>> {
+/// Removes the times that rules have recorded in the set `times` of a table of the calling thread's
+/// namespace. Returns the mark of each connection, and the time from its request to its reply.
+pub(crate) fn take_spans(table: &str, times: &str) -> io::Result<Vec<(u32, Duration)>> {
     let noted: Vec<_> = elements(table, times, |key, _| Timestamp::parse(key))?;
     if !noted.is_empty() {
         let set = Attributes::default().text(1, table).text(2, times);
@@ -471,7 +463,7 @@ impl Timestamp {
 }
 
 /// Pairs every reply with the last request before it.
-fn spans(mut noted: Vec<Timestamp>) -> Vec<Span> {
+fn spans(mut noted: Vec<Timestamp>) -> Vec<(u32, Duration)> {
     noted.sort_unstable();
     let mut questions = HashMap::new();
     let mut spans = Vec::new();
@@ -480,10 +472,7 @@ fn spans(mut noted: Vec<Timestamp>) -> Vec<Span> {
         if !one.is_answer {
             questions.insert(connection, one.at);
         } else if let Some(asked) = questions.remove(&connection) {
-            spans.push(Span {
-                mark: one.mark,
-                time: Duration::from_nanos(one.at - asked),
-            });
+            spans.push((one.mark, Duration::from_nanos(one.at - asked)));
         }
     }
     spans
@@ -520,7 +509,7 @@ mod tests {
             noted(3, 7, answer, 6_000),
         ]);
         let time = Duration::from_nanos(300);
-        assert_eq!(found, [Span { mark: 7, time }]);
+        assert_eq!(found, [(7, time)]);
     }
 
     #[test]

@@ -5,20 +5,13 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
-use crate::tunnel::offload::{fold, ip_header, pseudo_sum, set_length, sum};
+use crate::tunnel::offload::{ACK, RST, TCP, fold, ip_header, pseudo_sum, set_length, sum};
 
-const TCP: u8 = libc::IPPROTO_TCP as u8;
 const ICMP: u8 = libc::IPPROTO_ICMP as u8;
 const ICMPV6: u8 = libc::IPPROTO_ICMPV6 as u8;
 /// Hop-by-hop options, routing header, destination options.
 const V6_EXTENSIONS: [u8; 3] = [0, 43, 60];
 const TCP_HEADER_BYTES: usize = 20;
-
-/// Bits of TCP's flags.
-#[cfg(test)]
-const SYN: u8 = 0x02;
-const RST: u8 = 0x04;
-const ACK: u8 = 0x10;
 
 /// Identifies one call of connect(2): its retransmitted SYNs have the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -136,6 +129,7 @@ fn ip_packet(from: IpAddr, to: IpAddr, protocol: u8, payload: &[u8]) -> Vec<u8> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tunnel::offload::SYN;
 
     /// From port 40000 to 80, with a maximum segment size.
     const HEADER: [u8; 24] = [

@@ -24,12 +24,11 @@ use ipnet::IpNet;
 use rustix::thread::{MembarrierCommand, membarrier};
 use skiff_netns_proxy::Frontend;
 
-use super::{
-    Translation, conntrack,
-    packet::{FIN, RST},
-    table::number,
+use super::{Translation, conntrack, table::number};
+use crate::{
+    nftables::{self, ASSURED, Chain, Changes, Direction, Family, Hook, Key, Rule},
+    tunnel::offload::{FIN, RST},
 };
-use crate::nftables::{self, ASSURED, Chain, Changes, Direction, Family, Hook, Key, Rule};
 
 pub(super) const TABLE: &str = "skiff-activity";
 const WATCHED: &str = "watched";

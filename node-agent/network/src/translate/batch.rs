@@ -114,9 +114,7 @@ impl Translation {
                 changes.push(Change {
                     number,
                     frontend: *frontend,
-                    before: known
-                        .map(|(_, known)| known.round_robin.clone())
-                        .unwrap_or_default(),
+                    before: known.map_or_default(|(_, known)| known.round_robin.clone()),
                     after: after.clone(),
                 });
             }

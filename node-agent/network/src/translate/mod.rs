@@ -78,7 +78,7 @@ struct FrontendState {
     denied_by_backend: HashMap<SocketAddrV4, u64>,
 }
 
-/// Fronts by their numbers.
+/// Frontends by their numbers.
 type Frontends = BTreeMap<u32, (Frontend, FrontendState)>;
 
 /// Has the kernel of the node namespace translate service addresses.
@@ -90,7 +90,8 @@ pub struct Translation {
     all_pods: Ipv4Net,
     added: AddedRanges,
     rules: policy::Shared,
-    denials: Denials,
+    /// The code that replaces the policy table collects these too.
+    pub(crate) denials: Denials,
     /// The nflog socket, or `None` once its groups are left to a successor.
     log: parking_lot::Mutex<Option<Arc<Log>>>,
     /// The pod namespaces, from which connections are restarted.
@@ -145,11 +146,6 @@ impl Translation {
             times: Mutex::default(),
             watched: Mutex::default(),
         })
-    }
-
-    /// Returns the collector of denials, for the code that replaces the policy table.
-    pub(crate) fn denials(&self) -> Denials {
-        self.denials.clone()
     }
 
     /// Charges the frontends with the denials that have been collected.
@@ -259,12 +255,7 @@ impl Translation {
     }
 
     fn allows(&self, client: SocketAddrV4, backend: SocketAddrV4) -> bool {
-        let flow = Flow {
-            from: (*client.ip()).into(),
-            to: (*backend.ip()).into(),
-            protocol: libc::IPPROTO_TCP as u8,
-            port: backend.port(),
-        };
+        let flow = Flow::between(Protocol::Tcp, client.into(), backend.into());
         policy::allows(&self.rules.read(), flow)
     }
 }
@@ -328,7 +319,7 @@ impl Translator for Translation {
             return;
         };
         let sent = pod.run(move || send(&first, frontend.address)).await;
-        if let Err(error) = sent.and_then(|sent| sent) {
+        if let Err(error) = sent.flatten() {
             // The client will retransmit.
             debug!(%error, "failed to resend the first packet of a connection");
         }
@@ -336,7 +327,9 @@ impl Translator for Translation {
 
     async fn connect_times(&self) -> io::Result<Vec<(Frontend, Duration)>> {
         let taken = self.times.lock().await;
-        let times = self.in_node(table::connect_times).await?;
+        let times = self
+            .in_node(|| nftables::take_spans(table::TABLE, table::TIMES))
+            .await?;
         drop(taken);
         let frontends = self.frontends.lock().await;
         let of_frontends = times
@@ -346,7 +339,7 @@ impl Translator for Translation {
     }
 
     async fn counts(&self) -> io::Result<HashMap<Frontend, Counts>> {
-        let denials = self.denials();
+        let denials = self.denials.clone();
         let read = self.in_node(move || {
             // Denials are read first, so that each of them is among the connections.
             denials.collect();

@@ -4,22 +4,14 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use crate::{
     nftables::ICMP_PROHIBITED,
-    tunnel::offload::{fold, ip_header, pseudo_sum, sum},
+    tunnel::offload::{ACK, RST, SYN, TCP, UDP, fold, ip_header, pseudo_sum, sum},
 };
 
 const ICMP: u8 = libc::IPPROTO_ICMP as u8;
-const TCP: u8 = libc::IPPROTO_TCP as u8;
-const UDP: u8 = libc::IPPROTO_UDP as u8;
 const ICMP_UNREACHABLE: u8 = 3;
 /// The ICMP code "fragmentation needed", which means that one packet was too long for the path.
 const ICMP_TOO_LONG: u8 = 4;
 const ICMP_HEADER_BYTES: usize = 8;
-
-/// Bits of TCP's flags.
-pub(super) const FIN: u8 = 0x01;
-pub(super) const SYN: u8 = 0x02;
-pub(super) const RST: u8 = 0x04;
-pub(super) const ACK: u8 = 0x10;
 
 /// The two ends of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,16 +4,15 @@ use std::{
     collections::{BTreeSet, HashMap},
     io,
     net::{IpAddr, Ipv4Addr, SocketAddrV4},
-    time::Duration,
 };
 
 use ipnet::Ipv4Net;
 use skiff_netns_proxy::{Frontend, Protocol, RoundRobin};
 
-use super::packet::{ACK, FIN, RST, SYN};
 use crate::{
     Error, kept_clients, link,
     nftables::{self, ASSURED, CONFIRMED, Chain, Changes, Direction, Family, Hook, Key, Rule, SEEN_REPLY},
+    tunnel::offload::{ACK, FIN, RST, SYN},
 };
 
 /// Name of the nftables table in the node namespace.
@@ -25,7 +24,7 @@ const CONNECTIONS: &str = "connections";
 
 /// The sets for connect times: the timed clients, and the times of their requests and replies.
 const ASKING: &str = "asking";
-const TIMES: &str = "times";
+pub(super) const TIMES: &str = "times";
 /// The number of connections per port and second whose connect time is sampled.
 const TIMED: u32 = 20;
 
@@ -180,16 +179,14 @@ fn try_out() -> Result<(), Error> {
 }
 
 fn tune_tracking() -> Result<(), Error> {
-    for (name, value) in [
+    let settings = [
         ("netfilter/nf_conntrack_acct", "1"),
         // A packet that looks odd to connection tracking would not be translated, and reset the connection.
         ("netfilter/nf_conntrack_tcp_be_liberal", "1"),
         // Entries of ended connections are for stragglers only, and there is room for 262 144 of all kinds.
         ("netfilter/nf_conntrack_tcp_timeout_time_wait", "10"),
-    ] {
-        link::sysctl(name, value).map_err(Error::during("set up connection tracking"))?;
-    }
-    Ok(())
+    ];
+    link::sysctls("set up connection tracking", &settings)
 }
 
 /// Returns the rules that inspect the first packets of connections. The only backend's refusal reaches the
@@ -337,17 +334,15 @@ fn counted(number: u32) -> Vec<Rule> {
     ]
 }
 
-/// Returns a sample of the connect times since the last call, by frontend number.
-pub(super) fn connect_times() -> io::Result<Vec<(u32, Duration)>> {
-    let spans = nftables::take_spans(TABLE, TIMES)?;
-    Ok(spans.into_iter().map(|span| (span.mark, span.time)).collect())
-}
-
 /// Connections that a backend was given for a frontend so far, in the calling thread's namespace. Reads no
 /// more than that: on a large node all rules are megabytes.
 pub(super) fn given(number: u32, backend: SocketAddrV4) -> io::Result<u64> {
     let counters = nftables::counters(TABLE, Some(&backend_chain(number, backend)))?;
-    Ok(counters.first().map_or(0, |counter| counter.packets))
+    Ok(first_count(&counters))
+}
+
+fn first_count(counters: &[nftables::Counter]) -> u64 {
+    counters.first().map_or(0, |counter| counter.packets)
 }
 
 /// The rules' counters, by chain name.
@@ -374,14 +369,12 @@ impl ChainCounters {
 
     /// Connections that a backend was given for a frontend.
     pub fn connections(&self, number: u32, backend: SocketAddrV4) -> u64 {
-        let counters = self.in_chain(&backend_chain(number, backend));
-        counters.first().map_or(0, |counter| counter.packets)
+        first_count(self.in_chain(&backend_chain(number, backend)))
     }
 
     /// First datagrams that were lost because their client began too many flows.
     pub fn lost(&self, number: u32) -> u64 {
-        let counters = self.in_chain(&flood_chain(number));
-        counters.first().map_or(0, |counter| counter.packets)
+        first_count(self.in_chain(&flood_chain(number)))
     }
 
     /// Returns the payload bytes sent to a frontend's backends, and those received from them.

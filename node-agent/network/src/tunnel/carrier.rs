@@ -74,11 +74,11 @@ impl State {
     }
 
     fn is_ack_due(&mut self, now: Instant) -> bool {
-        !self.streams.is_empty() && due(&mut self.told, now)
+        !self.streams.is_empty() && is_due(&mut self.told, now, PROBE_INTERVAL)
     }
 
     fn is_probe_due(&mut self, now: Instant) -> bool {
-        !self.streams.is_empty() && due(&mut self.probed, now)
+        !self.streams.is_empty() && is_due(&mut self.probed, now, PROBE_INTERVAL)
     }
 
     fn add(&mut self, id: u64, stream: mpsc::Sender<Vec<u8>>) {
@@ -90,8 +90,9 @@ impl State {
     }
 }
 
-fn due(last: &mut Option<Instant>, now: Instant) -> bool {
-    let is_due = last.is_none_or(|last| now.duration_since(last) >= PROBE_INTERVAL);
+/// Whether `interval` has passed since `last`, which then becomes `now`.
+pub(crate) fn is_due(last: &mut Option<Instant>, now: Instant, interval: Duration) -> bool {
+    let is_due = last.is_none_or(|last| now.duration_since(last) >= interval);
     if is_due {
         *last = Some(now);
     }

@@ -4,15 +4,12 @@
 //! all but the last of the same size. Packets are authenticated before they come here, so the checksum of a
 //! merged one is left undone (`NEEDS_CHECKSUM`): the kernel counts it as good.
 
-use super::offload::{self, GSO_TCP4, GSO_TCP6, HEADER_BYTES, Header, NEEDS_CHECKSUM};
+use super::offload::{self, ACK, GSO_TCP4, GSO_TCP6, HEADER_BYTES, Header, NEEDS_CHECKSUM, PSH};
 
 /// Flows merged at once.
 const FLOWS: usize = 8;
 /// An IP packet has no more than 65535 bytes.
 const MAX_MERGED_BYTES: usize = 65_000;
-
-const ACK: u8 = 0x10;
-const PSH: u8 = 0x08;
 
 /// A packet that is being merged.
 struct MergeBuffer {

@@ -84,6 +84,7 @@ struct Shared {
 
 /// A running tunnel; ends with its handle.
 pub(crate) struct Tunnel {
+    pub kind: Kind,
     shared: Arc<Shared>,
     node: Arc<Namespace>,
     routes: tokio::sync::Mutex<BTreeSet<IpNet>>,
@@ -151,16 +152,12 @@ impl Tunnel {
             threads.push(thread.map_err(Error::during("start a thread of the tunnel"))?);
         }
         Ok(Self {
+            kind: shared.device.kind.clone(),
             shared,
             node: Arc::clone(node),
             routes: tokio::sync::Mutex::default(),
             threads: Mutex::new(threads),
         })
-    }
-
-    /// Returns the kind of interface.
-    pub fn kind(&self) -> &Kind {
-        &self.shared.device.kind
     }
 
     /// Sets the peers, and adds or removes the routes to their pods.

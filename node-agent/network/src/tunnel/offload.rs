@@ -15,8 +15,15 @@ const GSO_UDP: u8 = 5;
 /// Congestion bits travel in the TCP header too.
 const GSO_ECN: u8 = 0x80;
 
-const TCP: u8 = 6;
-const UDP: u8 = 17;
+pub(crate) const TCP: u8 = 6;
+pub(crate) const UDP: u8 = 17;
+/// Bits of TCP's flags.
+pub(crate) const FIN: u8 = 0x01;
+pub(crate) const SYN: u8 = 0x02;
+pub(crate) const RST: u8 = 0x04;
+pub(crate) const PSH: u8 = 0x08;
+pub(crate) const ACK: u8 = 0x10;
+const CWR: u8 = 0x80;
 
 /// The offload work that the kernel left undone for a packet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -203,9 +210,6 @@ fn finish_checksum(header: &Header, packet: &mut [u8], ip: Ip) -> Option<()> {
     Some(())
 }
 
-const FIN_AND_PSH: u8 = 0x09;
-const CWR: u8 = 0x80;
-
 fn cut(
     header: &Header,
     packet: &[u8],
@@ -238,7 +242,7 @@ fn cut(
             let position = sequence(head).wrapping_add((number * size) as u32);
             segment[ip_length + 4..ip_length + 8].copy_from_slice(&position.to_be_bytes());
             if number + 1 < count {
-                segment[ip_length + 13] &= !FIN_AND_PSH;
+                segment[ip_length + 13] &= !(FIN | PSH);
             }
             if number > 0 {
                 segment[ip_length + 13] &= !CWR;

@@ -16,7 +16,7 @@ use boringtun::{
 };
 use parking_lot::{Mutex, MutexGuard};
 
-use super::carrier::Carriers;
+use super::carrier::{Carriers, is_due};
 use crate::DualRange;
 
 /// Time between keepalives, which preserve NAT mappings and what the peer knows of our address.
@@ -101,12 +101,7 @@ impl Link {
 
     /// Whether a keepalive is to be sent now; true once per [`KEEPALIVE`].
     pub fn is_keepalive_due(&self, now: Instant) -> bool {
-        let mut sent_at = self.keepalive_at.lock();
-        let is_due = sent_at.is_none_or(|at| now.duration_since(at) >= KEEPALIVE);
-        if is_due {
-            *sent_at = Some(now);
-        }
-        is_due
+        is_due(&mut self.keepalive_at.lock(), now, KEEPALIVE)
     }
 
     /// Forgets an unanswered handshake.

@@ -54,7 +54,7 @@ pub async fn outbound_works(network: &PodNetwork) -> Result<()> {
     greet(listener, "world");
     let mut stream = one.connect(to).await?;
     let seen = greeting(&mut stream).await?;
-    let from = match network.egress() {
+    let from = match network.egress_status().borrow().mode {
         EgressMode::Masquerade => "world 169.254.",
         EgressMode::Sockets => "world 192.0.2.1",
         EgressMode::Pasta => "world ",
@@ -66,7 +66,7 @@ pub async fn outbound_works(network: &PodNetwork) -> Result<()> {
     ensure!(echo == *b"echo", "{echo:?}");
     // pasta of 2023 forwards neither the server's end of file after the client's half-close, nor the refusal
     // of a closed port.
-    let is_exact = network.egress() != EgressMode::Pasta;
+    let is_exact = network.egress_status().borrow().mode != EgressMode::Pasta;
     if is_exact {
         stream.shutdown().await?;
         ensure!(timeout(SOON, stream.read(&mut echo)).await?? == 0);
@@ -367,7 +367,7 @@ pub async fn pasta_carries_what_leaves_and_is_started_again() -> Result<()> {
         ..config(dir.path())
     };
     let network = PodNetwork::start(config.clone()).await?;
-    ensure!(network.egress() == EgressMode::Pasta);
+    ensure!(network.egress_status().borrow().mode == EgressMode::Pasta);
     outbound_works(&network).await?;
     // A pod can query an external DNS server.
     let one = pod(&network, "one").await?;
@@ -408,7 +408,7 @@ pub async fn pasta_carries_what_leaves_and_is_started_again() -> Result<()> {
         ..config
     })
     .await?;
-    ensure!(network.egress() == EgressMode::Sockets);
+    ensure!(network.egress_status().borrow().mode == EgressMode::Sockets);
     outbound_works(&network).await?;
     network.destroy().await?;
     ensure!(pasta().is_err(), "pasta outlives its network");

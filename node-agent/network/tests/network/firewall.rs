@@ -94,7 +94,7 @@ pub async fn as_root_a_firewall_of_any_family_is_found_at_the_start() -> Result<
 async fn moves_to_sockets(script: &str, obstacle: Option<EgressObstacle>) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let network = PodNetwork::start(root_config(dir.path())).await?;
-    ensure!(network.egress() == EgressMode::Masquerade);
+    ensure!(network.egress_status().borrow().mode == EgressMode::Masquerade);
     let one = pod(&network, "one").await?;
     let socket = one.udp(0).await?;
     reaches_the_world(&one, &socket).await?;

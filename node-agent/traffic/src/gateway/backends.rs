@@ -114,7 +114,7 @@ impl Backends {
                 self.proxy
                     .set_backends(&group_name(name, *port), group.unwrap_or_default());
                 let udp = groups.get(&((*port).into(), Protocol::Udp));
-                let udp = udp.map(|group| group.backends.clone()).unwrap_or_default();
+                let udp = udp.map_or_default(|group| group.backends.clone());
                 self.applied.insert(key.clone(), (Arc::clone(service), udp));
             }
         }

@@ -246,7 +246,6 @@ impl Entry {
 fn udp_service(context: &Context, name: &str, socket: Socket, backends: Vec<Backend>) -> proxy::Service {
     proxy::Service {
         name: name.to_owned(),
-        addresses: Vec::new(),
         ports: vec![proxy::Port {
             name: String::new(),
             protocol: proxy::Protocol::Udp,
@@ -254,7 +253,6 @@ fn udp_service(context: &Context, name: &str, socket: Socket, backends: Vec<Back
             node_port: socket.address.is_none().then_some(socket.port),
             backends,
         }],
-        affinity: None,
         host_addresses: match context.config.ingress.address {
             Some(only) => vec![only],
             None => context
@@ -265,6 +263,6 @@ fn udp_service(context: &Context, name: &str, socket: Socket, backends: Vec<Back
                 .collect(),
         },
         external: socket.address.into_iter().collect(),
-        clients: None,
+        ..proxy::Service::default()
     }
 }

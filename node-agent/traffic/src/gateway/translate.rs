@@ -151,7 +151,7 @@ impl Translator<'_> {
             .zip(self.filters(&backend.filters));
         let (upstream, filters) = both.unwrap_or_else(|| (Upstream::default(), self.failure()));
         BackendRef {
-            service: target.map(|target| target.service.clone()).unwrap_or_default(),
+            service: target.map_or_default(|target| target.service.clone()),
             weight: backend.weight,
             upstream,
             filters,

@@ -10,33 +10,25 @@ use skiff_protocol::events::Severity;
 pub(super) struct Events(pub Recorder);
 
 impl FaultSink for Events {
-    fn report(&self, route: &Route, service: &str, fault: Fault) {
+    fn report(&self, route: &Route, service: Option<&str>, fault: Fault) {
+        let message = match service {
+            Some(service) => format!("502 for Service {service}: {fault}"),
+            None => format!("500 for the server of auth-url: {fault}"),
+        };
+        let (namespace, name) = route.owner.split_once('/').unwrap_or_default();
+        let api_version = match route.kind {
+            Some(_) => "gateway.networking.k8s.io/v1",
+            None => "networking.k8s.io/v1",
+        };
+        let object = ObjectReference {
+            api_version: Some(api_version.into()),
+            kind: Some(route.kind.unwrap_or("Ingress").into()),
+            namespace: Some(namespace.into()),
+            name: Some(name.into()),
+            uid: Some(route.uid.clone()).filter(|uid| !uid.is_empty()),
+            ..ObjectReference::default()
+        };
         let reason = format!("Backend{fault:?}");
-        let message = format!("502 for Service {service}: {fault}");
-        self.0
-            .record(reference(route), Severity::Warning, &reason, message);
-    }
-
-    fn report_auth_server(&self, route: &Route, fault: Fault) {
-        let reason = format!("Backend{fault:?}");
-        let message = format!("500 for the server of auth-url: {fault}");
-        self.0
-            .record(reference(route), Severity::Warning, &reason, message);
-    }
-}
-
-fn reference(route: &Route) -> ObjectReference {
-    let (namespace, name) = route.owner.split_once('/').unwrap_or_default();
-    let api_version = match route.kind {
-        Some(_) => "gateway.networking.k8s.io/v1",
-        None => "networking.k8s.io/v1",
-    };
-    ObjectReference {
-        api_version: Some(api_version.into()),
-        kind: Some(route.kind.unwrap_or("Ingress").into()),
-        namespace: Some(namespace.into()),
-        name: Some(name.into()),
-        uid: Some(route.uid.clone()).filter(|uid| !uid.is_empty()),
-        ..ObjectReference::default()
+        self.0.record(object, Severity::Warning, &reason, message);
     }
 }

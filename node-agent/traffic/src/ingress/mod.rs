@@ -79,7 +79,7 @@ impl State {
     /// Returns the JSON of the node's `/ingress` path.
     pub fn report(&self) -> Value {
         let Status { http, https, .. } = self.status.borrow().clone().unwrap_or_default();
-        let routes = self.proxy().map(Proxy::report).unwrap_or_default();
+        let routes = self.proxy().map_or_default(Proxy::report);
         json!({ "listeners": { "http": http, "https": https }, "routes": routes })
     }
 
@@ -90,7 +90,7 @@ impl State {
 
     /// Returns the route metrics.
     pub fn metrics(&self) -> Exposition {
-        self.proxy().map(Proxy::metrics).unwrap_or_default()
+        self.proxy().map_or_default(Proxy::metrics)
     }
 }
 
@@ -325,7 +325,7 @@ impl Controller {
     }
 
     fn request_services(&self) {
-        let names = self.shards.services().chain(self.externals.services());
+        let names = self.shards.services().chain(self.externals.groups.services());
         self.table.subscription.request(names.cloned().collect());
     }
 
@@ -346,7 +346,7 @@ impl Controller {
             let is_due = deadline <= Instant::now();
             let is_late = is_due && succession::phase() != succession::Phase::Loading;
             // A tenant chooses how long its name takes to resolve, so the deadline always applies to those.
-            if self.has_secrets && (is_due || self.externals.are_settled()) || is_late {
+            if self.has_secrets && (is_due || self.externals.groups.are_settled()) || is_late {
                 self.warm_up_deadline = Some(deadline.min(Instant::now()));
                 self.listeners.open(&self.context, &self.proxy).await;
             }

@@ -26,7 +26,7 @@ use super::{
 use crate::{access::Restriction, events::Problem};
 
 /// An Ingress without its status and most of its metadata, so that changes to those cause no work.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Source {
     pub namespace: String,
     pub name: String,
@@ -125,16 +125,12 @@ impl Source {
             restriction,
             closure,
             middlewares,
-            https_redirect: None,
-            patterns: Patterns::default(),
-            unserved_services: BTreeSet::new(),
             late_claims: Record::parse(annotation(claims::ANNOTATION)),
             shared_with: shared_with.filter(|name| !name.is_empty()).collect(),
             cost: match &ingress.spec {
                 Some(spec) if exceeded.is_none() => Cost::estimate(spec, ingress.annotations(), &settings),
                 _ => Cost::default(),
             },
-            substitute: Substitute::default(),
             settings,
             class: class::name(&ingress).cloned(),
             namespace: ingress.metadata.namespace.unwrap_or_default(),
@@ -142,7 +138,7 @@ impl Source {
             uid: ingress.metadata.uid.unwrap_or_default(),
             created: ingress.metadata.creation_timestamp.map(|time| time.0),
             spec: ingress.spec.unwrap_or_default(),
-            exceeded: None,
+            ..Self::default()
         };
         match exceeded {
             Some(limit) => source.unserved(format!("it has more than {limit}; split it")),
@@ -182,22 +178,14 @@ impl Source {
             uid: self.uid.clone(),
             created: self.created,
             class: self.class.clone(),
-            spec: IngressSpec::default(),
             exceeded: Some(excess),
             restriction: self.restriction.clone(),
-            closure: None,
-            middlewares: None,
-            https_redirect: None,
             settings: Arc::clone(&NO_SETTINGS),
-            patterns: Patterns::default(),
             unserved_services: match self.restriction {
                 Some(_) => service_names(&self.spec),
                 None => BTreeSet::new(),
             },
-            shared_with: Namespaces::default(),
-            cost: Cost::default(),
-            substitute: Substitute::default(),
-            late_claims: Record::default(),
+            ..Self::default()
         }
     }
 

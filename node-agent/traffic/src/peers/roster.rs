@@ -1,7 +1,7 @@
 //! Tracks the peer information in Node objects, without any I/O.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
 };
 
@@ -21,11 +21,8 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Entry {
     range: Option<DualRange>,
-    key: Option<String>,
-    tunnel: Option<String>,
-    relay: Option<String>,
-    /// The key of the node's certificate.
-    node_key: Option<String>,
+    /// The node's keys and endpoints, by their annotations.
+    published: BTreeMap<&'static str, String>,
     machine: KnownNode,
 }
 
@@ -45,14 +42,14 @@ fn entry(node: &Node) -> Entry {
             .and_then(|text| serde_json::from_str(&text).ok())
             .unwrap_or_default(),
     };
+    let published = [NODE_KEY, TUNNEL_KEY, TUNNEL_ENDPOINT, RELAY_ENDPOINT].into_iter();
     Entry {
         machine,
         // The API validates the ranges. A node without any gets no route.
         range: ranges.and_then(|texts| texts.join(",").parse().ok()),
-        key: annotation(TUNNEL_KEY),
-        tunnel: annotation(TUNNEL_ENDPOINT),
-        relay: annotation(RELAY_ENDPOINT),
-        node_key: annotation(NODE_KEY),
+        published: published
+            .filter_map(|name| Some((name, annotation(name)?)))
+            .collect(),
     }
 }
 
@@ -115,15 +112,9 @@ impl Roster {
     /// Whether this node's object has these annotations.
     pub fn has_own_annotations(&self, annotations: &[(&str, String)]) -> bool {
         self.nodes.objects.get(&self.own).is_some_and(|entry| {
-            annotations.iter().all(|(name, value)| {
-                let has = match *name {
-                    NODE_KEY => &entry.node_key,
-                    TUNNEL_KEY => &entry.key,
-                    TUNNEL_ENDPOINT => &entry.tunnel,
-                    _ => &entry.relay,
-                };
-                has.as_ref() == Some(value)
-            })
+            annotations
+                .iter()
+                .all(|(name, value)| entry.published.get(name) == Some(value))
         })
     }
 
@@ -149,8 +140,8 @@ impl Roster {
         let peers = self.others().filter_map(|(name, entry)| {
             Some(Peer {
                 name: name.clone(),
-                key: key::parse(entry.key.as_ref()?)?,
-                endpoint: entry.tunnel.as_ref()?.parse().ok()?,
+                key: key::parse(entry.published.get(TUNNEL_KEY)?)?,
+                endpoint: entry.published.get(TUNNEL_ENDPOINT)?.parse().ok()?,
                 range: entry.range?,
             })
         });
@@ -160,19 +151,19 @@ impl Roster {
     /// Returns the keys of the other nodes' certificates.
     pub fn node_keys(&self) -> ByNode {
         self.others()
-            .map(|(name, entry)| (name.clone(), entry.node_key.clone()))
+            .map(|(name, entry)| (name.clone(), entry.published.get(NODE_KEY).cloned()))
             .collect()
     }
 
     /// Returns the relay peers: the other nodes that have published a relay endpoint.
     pub fn relay_peers(&self) -> Vec<RelayPeer> {
         let peers = self.others().filter_map(|(name, entry)| {
-            let address: SocketAddr = entry.relay.as_ref()?.parse().ok()?;
+            let address: SocketAddr = entry.published.get(RELAY_ENDPOINT)?.parse().ok()?;
             Some(RelayPeer {
                 name: name.clone(),
                 range: entry.range?,
                 address,
-                key: entry.node_key.clone(),
+                key: entry.published.get(NODE_KEY).cloned(),
             })
         });
         peers.collect()

@@ -85,7 +85,7 @@ impl<'a> PeerNeeds<'a> {
         }
         let mut exact = BTreeSet::new();
         for (own, peer) in &self.peers {
-            let labels = peer.pod_selector.as_ref().map(query).unwrap_or_default();
+            let labels = peer.pod_selector.as_ref().map_or_default(query);
             let names = match &peer.namespace_selector {
                 None => vec![Some((*own).to_owned())],
                 Some(selector) => {

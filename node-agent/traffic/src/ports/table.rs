@@ -43,7 +43,7 @@ pub(super) struct Changes {
 }
 
 /// All claims, by port and in the order in which they were made.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Table {
     pub policy: Policy,
     ports: HashMap<Port, Vec<Entry>>,
@@ -63,13 +63,7 @@ impl Table {
     pub fn new(policy: Policy) -> Self {
         Self {
             policy,
-            ports: HashMap::new(),
-            owners: HashMap::new(),
-            counts: HashMap::new(),
-            over_budget: HashSet::new(),
-            remembered: BTreeSet::new(),
-            changes: Changes::default(),
-            revision: 0,
+            ..Self::default()
         }
     }
 

@@ -36,6 +36,7 @@ pub(super) fn lowest_port(context: &Context) -> u16 {
 }
 
 /// The services that this node can listen for.
+#[derive(Default)]
 pub(super) struct Balancers {
     /// UIDs by service name.
     served: BTreeMap<String, String>,
@@ -49,14 +50,9 @@ pub(super) struct Balancers {
 impl Balancers {
     /// Starts the task that writes the annotations.
     pub fn start(context: &Arc<Context>) -> Self {
-        let (annotations, wanted) = watch::channel(None);
-        annotation::publish(context, wanted, Annotations::clone);
-        Self {
-            served: BTreeMap::new(),
-            missing: BTreeMap::new(),
-            with_external_ips: BTreeSet::new(),
-            annotations,
-        }
+        let balancers = Self::default();
+        annotation::publish(context, balancers.annotations.subscribe(), Annotations::clone);
+        balancers
     }
 
     /// Records the UID of a service that can be served, or that it cannot.

@@ -80,7 +80,7 @@ use crate::{
 const API_SERVICE: &str = "default/kubernetes";
 
 /// The services as last seen, for service links.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Table {
     services: RwLock<BTreeMap<String, Arc<Service>>>,
     synced: watch::Sender<bool>,
@@ -93,22 +93,12 @@ pub(crate) struct Table {
     pub has_gateways: watch::Sender<Option<bool>>,
 }
 
-impl Default for Table {
-    fn default() -> Self {
-        Self {
-            services: RwLock::default(),
-            synced: watch::Sender::new(false),
-            sleepers: Sleepers::default(),
-            redirects: redirects::Redirects::default(),
-            host_pods: host_network::Requests::default(),
-            subscription: subscription::Subscription::default(),
-            gateway_subscription: subscription::Subscription::with_udp(),
-            has_gateways: watch::Sender::default(),
-        }
-    }
-}
-
 impl Table {
+    /// Returns the subscriptions, each with whether it gets UDP ports besides the TCP ones.
+    fn subscriptions(&self) -> [(&subscription::Subscription, bool); 2] {
+        [(&self.subscription, false), (&self.gateway_subscription, true)]
+    }
+
     /// Waits until the HTTP proxy has the endpoints that were published before the first poll.
     pub async fn routes_applied(&self) {
         self.subscription.settled().await;
@@ -509,10 +499,9 @@ impl ServiceLoop {
                 .sleepers
                 .prepare(&outputs.proxy, name, service, &self.cache.slices_of(name));
         }
-        table.subscription.publish(&self.cache, &names, &outputs.proxy);
-        table
-            .gateway_subscription
-            .publish(&self.cache, &names, &outputs.proxy);
+        for (subscription, has_udp) in table.subscriptions() {
+            subscription.publish(&self.cache, &names, has_udp, &outputs.proxy);
+        }
         if is_first {
             // All records are replaced at once, because a name that is briefly missing would be reported as
             // nonexistent.

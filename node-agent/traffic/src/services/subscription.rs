@@ -58,18 +58,9 @@ pub(crate) struct Subscription {
     version: AtomicU64,
     /// The version that the subscriber has given to the HTTP proxy.
     applied: watch::Sender<u64>,
-    /// Whether the subscriber gets UDP ports besides the TCP ones.
-    pub(super) has_udp: bool,
 }
 
 impl Subscription {
-    pub(super) fn with_udp() -> Self {
-        Self {
-            has_udp: true,
-            ..Self::default()
-        }
-    }
-
     /// Replaces the set of Services to resolve.
     pub fn request(&self, names: BTreeSet<String>) {
         let mut wanted = self.wanted.lock();
@@ -105,14 +96,20 @@ impl Subscription {
     }
 
     /// Resolves the requested Services that are new or `dirty`.
-    pub(super) fn publish(&self, cache: &ServiceCache, dirty: &BTreeSet<String>, proxy: &Proxy) {
+    pub(super) fn publish(
+        &self,
+        cache: &ServiceCache,
+        dirty: &BTreeSet<String>,
+        has_udp: bool,
+        proxy: &Proxy,
+    ) {
         let wanted = self.wanted.lock();
         self.resolved.send_if_modified(|services| {
             services.retain(|name, _| wanted.contains(name));
             let mut changed = false;
             for name in wanted.iter() {
                 if dirty.contains(name) || !services.contains_key(name) {
-                    let new = Arc::new(resolve(cache, name, self.has_udp, proxy));
+                    let new = Arc::new(resolve(cache, name, has_udp, proxy));
                     changed |= services.insert(name.clone(), Arc::clone(&new)) != Some(new);
                 }
             }

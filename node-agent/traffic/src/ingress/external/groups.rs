@@ -19,7 +19,7 @@ use crate::services::subscription::{ResolvedService, Services};
 /// minute.
 pub(super) const MAX_GROUPS: usize = 256;
 
-pub(super) struct ExternalGroups {
+pub(in crate::ingress) struct ExternalGroups {
     cluster_domain: String,
     lookups: Lookups,
     /// By the name of the group.
@@ -114,7 +114,7 @@ impl Entry {
 }
 
 impl ExternalGroups {
-    pub fn new(cluster_domain: String, lookups: Lookups) -> Self {
+    pub(super) fn new(cluster_domain: String, lookups: Lookups) -> Self {
         Self {
             cluster_domain,
             lookups,
@@ -151,7 +151,7 @@ impl ExternalGroups {
         previous.into_keys().collect()
     }
 
-    pub fn restrict(&mut self, restrictions: Option<Restrictions>) {
+    pub(super) fn restrict(&mut self, restrictions: Option<Restrictions>) {
         if self.restrictions != restrictions {
             self.restrictions = restrictions;
             for entry in self.entries.values_mut() {
@@ -191,6 +191,7 @@ impl ExternalGroups {
         self.entries.is_empty()
     }
 
+    /// Returns `namespace/name` of the Services that the names may stand for.
     pub fn services(&self) -> impl Iterator<Item = &String> {
         self.entries
             .values()
@@ -198,13 +199,14 @@ impl ExternalGroups {
             .map(|(key, _)| key)
     }
 
+    /// Whether every name has its backends, or a reason why it has none.
     pub fn are_settled(&self) -> bool {
         self.entries
             .values()
             .all(|entry| matches!(entry.result, Some(Ok(_) | Err(Some(_)))))
     }
 
-    pub fn fault(&self, group: &str) -> Option<Fault> {
+    pub(super) fn fault(&self, group: &str) -> Option<Fault> {
         let result = self.entries.get(group)?.result.as_ref()?;
         result.as_ref().err()?.clone()
     }

@@ -68,7 +68,7 @@ pub(super) enum Purpose {
 
 pub(super) struct Externals {
     context: Arc<Context>,
-    groups: ExternalGroups,
+    pub groups: ExternalGroups,
     /// Set only while an Ingress uses such a name.
     watches: Option<Watches>,
 }
@@ -179,16 +179,6 @@ impl Externals {
             proxy.set_backends_with(&name, group, reach);
         }
         has_changed
-    }
-
-    /// Returns `namespace/name` of the Services that the names may stand for.
-    pub fn services(&self) -> impl Iterator<Item = &String> {
-        self.groups.services()
-    }
-
-    /// Whether every name has its backends, or a reason why it has none.
-    pub fn are_settled(&self) -> bool {
-        self.groups.are_settled()
     }
 
     /// Returns a problem for each use of a name that has a fault.

@@ -102,8 +102,7 @@ impl<'a> Translator<'a> {
                 .backend
                 .service
                 .as_ref()
-                .map(|service| ingress.qualify(&service.name))
-                .unwrap_or_default(),
+                .map_or_default(|service| ingress.qualify(&service.name)),
             upstream: Upstream {
                 group: group.unwrap_or_default(),
                 http2: settings.backend.is_http2,

@@ -188,12 +188,9 @@ pub(crate) fn service(
     };
     let part = |suffix: &str, ports| proxy::Service {
         name: format!("{name}{suffix}"),
-        addresses: Vec::new(),
         ports,
         affinity,
-        host_addresses: Vec::new(),
-        external: Vec::new(),
-        clients: None,
+        ..proxy::Service::default()
     };
     let mut services = vec![proxy::Service {
         addresses,

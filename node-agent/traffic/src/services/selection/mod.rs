@@ -122,7 +122,7 @@ impl Selection {
             let candidates = cache.deferred.keys().chain(&*dirty);
             needed.extend(candidates.filter(|name| is(name, Service::is_headless)).cloned());
         }
-        for subscription in [&self.table.subscription, &self.table.gateway_subscription] {
+        for (subscription, gets_udp) in self.table.subscriptions() {
             let routed = subscription.wanted.lock();
             // The relay admits other nodes' requests only to backends that it knows.
             if !routed.is_empty() {
@@ -133,7 +133,7 @@ impl Selection {
             }
             // A UDP route has no gate, and a draining agent passes requests on by the cluster address.
             let cannot_wait = |name: &&String| {
-                subscription.has_udp && is(name, has_udp)
+                gets_udp && is(name, has_udp)
                     || is(name, Service::is_headless)
                     || is(name, convert::is_for_another_proxy)
             };
@@ -220,12 +220,7 @@ impl Selection {
     /// Returns the function by which DNS asks for the endpoints at the address of a pod or node.
     pub fn address_fetcher(&self) -> AddressFetcher {
         let requests = Arc::clone(&self.requests);
-        let network = self
-            .context
-            .network_now()
-            .as_ref()
-            .map(Arc::downgrade)
-            .unwrap_or_default();
+        let network = self.context.network_now().as_ref().map_or_default(Arc::downgrade);
         Box::new(move |address, is_node| {
             let may_be_endpoint = is_node || network.upgrade()?.is_pod_address(address);
             if may_be_endpoint {
