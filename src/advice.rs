@@ -61,9 +61,10 @@ pub fn cluster_program(paths: &Paths) -> String {
 pub fn add_repair(paths: &Paths, error: anyhow::Error, is_restarted: bool) -> anyhow::Error {
     match (error.downcast_ref(), Identity::load(&paths.data)) {
         (Some(OpenError::Damaged { .. }), Ok(Some(identity))) => {
-            let first = match is_restarted {
-                true => format!("Stop the server with {}. ", stop(paths)),
-                false => String::new(),
+            let first = if is_restarted {
+                format!("Stop the server with {}. ", stop(paths))
+            } else {
+                String::new()
             };
             anyhow!("{}. {first}{}", error_chain(&error), repair(paths, &identity))
         }
@@ -97,9 +98,10 @@ fn repair(paths: &Paths, identity: &Identity) -> String {
     {
         // A recovered server goes on to serve, and unlike `skiff up` it is not closed by default.
         let is_closed = Record::load(paths).is_ok_and(|record| record.is_server_closed());
-        let recover = match is_closed && topology::attachment(paths).is_none() {
-            true => remedy!("server --local-only --recover"),
-            false => remedy!("server --recover"),
+        let recover = if is_closed && topology::attachment(paths).is_none() {
+            remedy!("server --local-only --recover")
+        } else {
+            remedy!("server --recover")
         };
         return format!("Only the end of the log is affected, and {recover} keeps the rest");
     }

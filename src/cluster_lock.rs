@@ -165,12 +165,13 @@ fn waiting_message(dir: &File) -> String {
         Some(format!("`{command}` (process {pid})"))
     };
     let names: Vec<_> = pids.iter().filter_map(describe).collect();
-    match names.is_empty() {
-        true => "waiting for another command to finish with this cluster".to_owned(),
-        false => format!(
+    if names.is_empty() {
+        "waiting for another command to finish with this cluster".to_owned()
+    } else {
+        format!(
             "waiting for {} to finish with this cluster; a command that hangs is safe to kill",
             names.join(" and ")
-        ),
+        )
     }
 }
 

@@ -108,9 +108,10 @@ impl Choice {
         let node = self.paths.node_kubeconfig();
         // The parser's error may quote a private key, so a kubeconfig that cannot be read is reported as
         // none.
-        let found = match self.has_selector && !node.exists() {
-            true => Kubeconfig::from_env().ok().flatten(),
-            false => Kubeconfig::read().ok(),
+        let found = if self.has_selector && !node.exists() {
+            Kubeconfig::from_env().ok().flatten()
+        } else {
+            Kubeconfig::read().ok()
         };
         let found = found.context("there is no kubeconfig of a user")?;
         let servers = Servers::of_current(&found).await?;

@@ -203,9 +203,10 @@ fn at(dir: &Path, base: &Paths) -> Option<Paths> {
     let dir = topology::cluster_of(dir).unwrap_or(dir);
     let own_base = named::base(dir).unwrap_or(dir);
     // The base directory keeps its spelling, because units and merged contexts name it.
-    let own_base = match crate::paths::is_same(own_base, &base.data) {
-        true => base.clone(),
-        false => Paths::resolve(Some(own_base.to_owned()), None).ok()?,
+    let own_base = if crate::paths::is_same(own_base, &base.data) {
+        base.clone()
+    } else {
+        Paths::resolve(Some(own_base.to_owned()), None).ok()?
     };
     match named::base(dir) {
         Some(_) => own_base.named(dir.file_name()?.to_str()?, None).ok(),

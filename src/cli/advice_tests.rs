@@ -64,9 +64,10 @@ fn parse(parser: &mut Command, words: &str, is_complete: bool) -> Result<(), Str
         }
         _ => false,
     };
-    match lacks_operand && !is_complete {
-        true => Ok(()),
-        false => Err(error.to_string()),
+    if lacks_operand && !is_complete {
+        Ok(())
+    } else {
+        Err(error.to_string())
     }
 }
 

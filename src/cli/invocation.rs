@@ -66,9 +66,10 @@ impl Invocation {
     /// Returns the start of the commands that this one advises. A monitor's child knows its cluster only by
     /// its directories, but a named cluster has other defaults unless it is selected by name.
     pub fn program(&self) -> String {
-        match crate::process::has_monitor(&self.choice.paths.run) {
-            true => self.choice.paths.clone().with_name_of_dir().program(),
-            false => self.choice.program(),
+        if crate::process::has_monitor(&self.choice.paths.run) {
+            self.choice.paths.clone().with_name_of_dir().program()
+        } else {
+            self.choice.program()
         }
     }
 

@@ -128,15 +128,17 @@ fn print(report: Report<'_>, selectors: &Selectors) {
         "file     {}",
         report.config_file.unwrap_or(Path::new("-")).display()
     );
-    match report.running {
-        true => say!("state    running, with these settings\n"),
-        false => say!("state    stopped; a start without flags has these settings\n"),
+    if report.running {
+        say!("state    running, with these settings\n")
+    } else {
+        say!("state    stopped; a start without flags has these settings\n")
     }
     let mut rows = vec![["SETTING", "SOURCE", "VALUE"].map(str::to_owned)];
     rows.extend(report.settings.into_iter().map(|setting| {
-        let value = match setting.values.is_empty() {
-            true => "-".to_owned(),
-            false => printable(&setting.values.join(", ")),
+        let value = if setting.values.is_empty() {
+            "-".to_owned()
+        } else {
+            printable(&setting.values.join(", "))
         };
         let value = match setting.only_for {
             Some(Part::Server) => value + " (only for the server)",

@@ -25,9 +25,10 @@ pub fn run(paths: &Paths, args: &PurgeArgs) -> Result<()> {
         return super::node::down(&cluster, id, args.yes);
     }
     // Services without their data would start a new cluster at the next boot.
-    match args.purge {
-        true => stop(paths, args, Services::Remove),
-        false => stop(paths, args, Services::Keep),
+    if args.purge {
+        stop(paths, args, Services::Remove)
+    } else {
+        stop(paths, args, Services::Keep)
     }
 }
 
@@ -70,9 +71,10 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
         }
     }
     Record::preserve(paths);
-    let stopping = match args.purge {
-        true => Stopping::Final,
-        false => Stopping::Graceful,
+    let stopping = if args.purge {
+        Stopping::Final
+    } else {
+        Stopping::Graceful
     };
     if has_layout {
         local_nodes::stop::down(paths, stopping)?;
@@ -113,9 +115,10 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
     let mut keeps_data = false;
     if let Some(consent) = &consent {
         // With `--yes` the policies decide nothing, so no store is opened.
-        let policies = match args.yes {
-            true => Policies::Elsewhere,
-            false => Policies::load(paths)?,
+        let policies = if args.yes {
+            Policies::Elsewhere
+        } else {
+            Policies::load(paths)?
         };
         keeps_data |= other_nodes.finish(paths, &policies)?;
         keeps_data |= purge(paths, consent, &policies, remedy::program())?;

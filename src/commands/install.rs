@@ -279,9 +279,10 @@ fn describe(plan: &Plan<'_>, units: &[(&str, String)]) -> Result<()> {
     }
     for (unit, text) in units {
         let path = systemd::unit_dir()?.join(unit);
-        match systemd::read(unit)?.as_ref() == Some(text) {
-            true => say!("{} is up to date", path.display()),
-            false => say!("would write and start {}:\n{text}", path.display()),
+        if systemd::read(unit)?.as_ref() == Some(text) {
+            say!("{} is up to date", path.display())
+        } else {
+            say!("would write and start {}:\n{text}", path.display())
         }
     }
     Ok(())

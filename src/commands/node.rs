@@ -67,12 +67,13 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
 /// Stops one node and cleans up after its pods, whether or not the cluster runs.
 pub fn down(cluster: &Paths, id: NodeId, yes: bool) -> Result<()> {
     let nodes = [Node::new(cluster, id)];
-    match topology::is_running(cluster) {
-        true => change(cluster, |_, mut state| {
+    if topology::is_running(cluster) {
+        change(cluster, |_, mut state| {
             let _announcement = confirm_stop(cluster, &nodes, yes)?;
             stop::shut_down(cluster, &mut state, &nodes, monitor::STOP_TIMEOUT)
-        })?,
-        false => stop::halt(&nodes, Stopping::Graceful)?,
+        })?
+    } else {
+        stop::halt(&nodes, Stopping::Graceful)?
     }
     report(&nodes, "stopped");
     Ok(())

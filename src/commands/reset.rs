@@ -168,13 +168,14 @@ fn lock(paths: &Paths) -> Result<File> {
     let file = File::options().create(true).append(true).open(&path);
     let held = file.and_then(|file| process::lock(file, Duration::from_secs(1)));
     held.with_context(|| format!("lock {path:?}"))?.with_context(|| {
-        match systemd::installed(paths).contains(&units::SERVER) {
-            true => format!(
+        if systemd::installed(paths).contains(&units::SERVER) {
+            format!(
                 "the server is running: run `{} stop {}` first",
                 systemd::command_line("systemctl"),
                 units::SERVER
-            ),
-            false => "the server is running: stop it first".to_owned(),
+            )
+        } else {
+            "the server is running: stop it first".to_owned()
         }
     })
 }

@@ -137,9 +137,10 @@ pub fn run(paths: &Paths, args: &RestoreArgs) -> Result<()> {
     drop(scratch);
     server_state::finish_restore(paths)?;
     // A named cluster cannot be installed, nor can one with several nodes.
-    let install = match paths.name().is_some() || Layout::exists(&paths.data) {
-        true => String::new(),
-        false => format!("{} or ", remedy!("install server")),
+    let install = if paths.name().is_some() || Layout::exists(&paths.data) {
+        String::new()
+    } else {
+        format!("{} or ", remedy!("install server"))
     };
     say!(
         "restored the backup of {:.0}. Start the server with {install}{}.",

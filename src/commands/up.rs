@@ -125,9 +125,10 @@ pub fn run(paths: &Paths, args: &UpArgs, given: &GivenSettings, forget_flags: bo
         eprintln!("skiff: warning: cannot update the merged kubeconfig: {error:#}");
     }
     let kubeconfig = crate::output::shell_word(&paths.admin_kubeconfig().to_string_lossy());
-    let kubectl = match crate::paths::find_programs("kubectl").is_empty() {
-        true => remedy!("kubectl get nodes").line(),
-        false => "kubectl get nodes".to_owned(),
+    let kubectl = if crate::paths::find_programs("kubectl").is_empty() {
+        remedy!("kubectl get nodes").line()
+    } else {
+        "kubectl get nodes".to_owned()
     };
     say!(
         "\nNext steps:\n  export KUBECONFIG={kubeconfig}\n  {kubectl}\nStop with\n  {}",
@@ -273,14 +274,13 @@ fn report_addresses(settings: &Settings, has_switch: bool) {
     for address in &settings.node.node_port_address {
         say!("NodePorts will be at {address}");
     }
-    let balancers = match has_switch {
-        true => settings.node.loopback_address(),
-        false => {
-            settings
-                .node
-                .loopback(settings.server.listen.is_loopback(), true)
-                .published_at
-        }
+    let balancers = if has_switch {
+        settings.node.loopback_address()
+    } else {
+        settings
+            .node
+            .loopback(settings.server.listen.is_loopback(), true)
+            .published_at
     };
     if let Some(address) = balancers {
         say!("LoadBalancers will be at {address}, and at localhost if their port is free there");

@@ -23,9 +23,10 @@ pub fn run(choice: &Choice, args: &WhyArgs) -> Result<i32> {
     let diagnosis = executor::runtime()?.block_on(async {
         let access = Access::open(choice, args.context.as_deref()).await?;
         let config = &access.servers.config;
-        let namespace = match args.all_namespaces {
-            true => String::new(),
-            false => args.namespace.clone().unwrap_or(config.default_namespace.clone()),
+        let namespace = if args.all_namespaces {
+            String::new()
+        } else {
+            args.namespace.clone().unwrap_or(config.default_namespace.clone())
         };
         let object = args.object.as_ref().map(|(kind, name)| (&**kind, &**name));
         let server = config.cluster_url.clone();

@@ -315,9 +315,10 @@ fn delete(base: &Paths, name: &str, files: &Kubeconfig) -> Result<bool> {
 
 fn delete_several(base: &Paths, names: &[String], all: bool, files: &Kubeconfig) -> Result<()> {
     ensure!(all || !names.is_empty(), "no cluster names provided");
-    let names = match all {
-        true => Vec::from_iter(Cluster::all(base)?.into_iter().map(|cluster| cluster.name)),
-        false => names.to_vec(),
+    let names = if all {
+        Vec::from_iter(Cluster::all(base)?.into_iter().map(|cluster| cluster.name))
+    } else {
+        names.to_vec()
     };
     let mut deleted = Vec::new();
     for name in &names {
@@ -345,9 +346,10 @@ fn list_clusters(base: &Paths) -> Result<()> {
 }
 
 fn list_nodes(base: &Paths, name: &str, of_all: bool) -> Result<()> {
-    let clusters = match of_all {
-        true => Cluster::all(base)?,
-        false => vec![Cluster::new(base, name)?],
+    let clusters = if of_all {
+        Cluster::all(base)?
+    } else {
+        vec![Cluster::new(base, name)?]
     };
     let mut nodes = Vec::new();
     for cluster in clusters {
@@ -378,9 +380,10 @@ fn cluster_to_load(args: &LoadArgs) -> Result<Cluster> {
 fn load_images(args: &LoadArgs) -> Result<()> {
     let cluster = cluster_to_load(args)?;
     let is_installed = |program| paths::find_real_program(program).is_some();
-    let engine = match !is_installed("docker") && is_installed("podman") {
-        true => "podman",
-        false => "docker",
+    let engine = if !is_installed("docker") && is_installed("podman") {
+        "podman"
+    } else {
+        "docker"
     };
     for image in &args.sources {
         let mut import = cluster.skiff();

@@ -75,11 +75,10 @@ pub(super) fn write(file: &Path, entries: &[Entry; 3], select: Select) -> Result
     let dir = target.parent().unwrap_or(Path::new("."));
     std::fs::create_dir_all(dir).with_context(|| format!("create {dir:?}"))?;
     let _lock = Lock::take(&target)?;
-    let old = match exists(&target)? {
-        true => {
-            skiff_formats::text_file::read(&target, MAX_BYTES).with_context(|| format!("read {target:?}"))?
-        }
-        false => String::new(),
+    let old = if exists(&target)? {
+        skiff_formats::text_file::read(&target, MAX_BYTES).with_context(|| format!("read {target:?}"))?
+    } else {
+        String::new()
     };
     let merged =
         merge(&old, entries, select).with_context(|| format!("merge into {target:?}, which is unchanged"))?;
@@ -197,9 +196,10 @@ pub(super) fn items<'a>(config: &'a Value, list: &str) -> impl Iterator<Item = &
 
 /// Returns the name of the user that was merged with the cluster `name` of `config`.
 pub(super) fn user_name(config: &Value, name: &str) -> String {
-    match find(config, "clusters", &name.into()).is_some_and(is_for_kind) {
-        true => name.to_owned(),
-        false => admin_name(name),
+    if find(config, "clusters", &name.into()).is_some_and(is_for_kind) {
+        name.to_owned()
+    } else {
+        admin_name(name)
     }
 }
 
@@ -239,11 +239,10 @@ pub(super) fn merge(old: &str, entries: &[Entry; 3], select: Select) -> Result<M
     let mut config = parse(&text)?;
     let (_, cluster) = &entries[0];
     let is_ours = find(&config, "clusters", &cluster["name"]).and_then(owner) == owner(cluster);
-    let remedy = match is_for_kind(cluster) {
-        true => {
-            "it may belong to a real kind, so choose another --name or --kubeconfig, or remove it with `kubectl config`"
-        }
-        false => "choose a name with --context",
+    let remedy = if is_for_kind(cluster) {
+        "it may belong to a real kind, so choose another --name or --kubeconfig, or remove it with `kubectl config`"
+    } else {
+        "choose a name with --context"
     };
     // Scripts prepare a file for kind with a context that has only the name.
     let replaces_context = is_for_kind(cluster) && leads_nowhere(&config, &cluster["name"]);

@@ -479,9 +479,12 @@ fn places(
         let mut all = names.by_ref().chain([(me, local.name.as_str())]);
         name == CLUSTER || all.any(|(other, taken)| other != id && taken == name)
     };
-    let name = |name: &str, id: u64| match is_taken(name, id) {
-        true => format!("{name}-{id}"),
-        false => name.to_owned(),
+    let name = |name: &str, id: u64| {
+        if is_taken(name, id) {
+            format!("{name}-{id}")
+        } else {
+            name.to_owned()
+        }
     };
     let own = name(&local.name, me);
     let mut servers = vec![ServerEndpoint {

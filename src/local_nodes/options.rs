@@ -95,9 +95,12 @@ pub fn api_addresses(Settings { server, node, .. }: &Settings) -> Vec<SocketAddr
 /// redirects lead to the right one.
 pub fn ingress(settings: &Settings) -> IngressConfig {
     let lowest = skiff_node_agent::lowest_unprivileged_port();
-    let permitted = |port: u16| match nix::unistd::getuid().is_root() || port >= lowest {
-        true => port,
-        false => 8000 + port,
+    let permitted = |port: u16| {
+        if nix::unistd::getuid().is_root() || port >= lowest {
+            port
+        } else {
+            8000 + port
+        }
     };
     let mut config = settings.node.ingress.config();
     config.http_port.get_or_insert(permitted(80));

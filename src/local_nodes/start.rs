@@ -56,9 +56,10 @@ pub fn up(
     state.end_partitions();
     let mut nodes = Vec::new();
     for (id, member) in &layout.members {
-        match member.is_leaving {
-            true => eprintln!("skiff: warning: {}", half_removed(*id)),
-            false => nodes.push(Node::new(cluster, *id)),
+        if member.is_leaving {
+            eprintln!("skiff: warning: {}", half_removed(*id))
+        } else {
+            nodes.push(Node::new(cluster, *id))
         }
     }
     let started = start(cluster, &layout, state, &nodes, timeout);

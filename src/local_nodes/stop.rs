@@ -27,9 +27,10 @@ pub fn shut_down(cluster: &Paths, state: &mut State, nodes: &[Node], timeout: Du
     let begin = Instant::now();
     end(nodes, "agent", Signal::SIGPWR, timeout);
     // Pods that are left before the time is over had no agent to signal them.
-    let stopping = match begin.elapsed() < timeout {
-        true => Stopping::Graceful,
-        false => Stopping::Immediate,
+    let stopping = if begin.elapsed() < timeout {
+        Stopping::Graceful
+    } else {
+        Stopping::Immediate
     };
     end(nodes, "server", Signal::SIGTERM, monitor::STOP_TIMEOUT);
     disconnect(cluster, state, nodes)?;

@@ -38,9 +38,10 @@ impl Paths {
     /// Takes the directories from the options, else from XDG, or for root the system's. The data directory
     /// determines the default run directory.
     pub fn resolve(data: Option<PathBuf>, run: Option<PathBuf>) -> Result<Self> {
-        let default = match nix::unistd::getuid().is_root() {
-            true => Some("/var/lib/skiff".into()),
-            false => xdg_dir("XDG_DATA_HOME", ".local/share").map(|dir| dir.join("skiff")),
+        let default = if nix::unistd::getuid().is_root() {
+            Some("/var/lib/skiff".into())
+        } else {
+            xdg_dir("XDG_DATA_HOME", ".local/share").map(|dir| dir.join("skiff"))
         };
         let absolute = |dir: PathBuf| std::path::absolute(&dir).with_context(|| format!("resolve {dir:?}"));
         let data = absolute(

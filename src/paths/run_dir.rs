@@ -92,9 +92,12 @@ impl RunDirLocator {
         let found = with(Usage::Active)
             .or_else(|| with(Usage::Idle))
             .or_else(inherited);
-        found.unwrap_or_else(|| match is_default {
-            true => self.defaults[0].clone(),
-            false => self.derived(data),
+        found.unwrap_or_else(|| {
+            if is_default {
+                self.defaults[0].clone()
+            } else {
+                self.derived(data)
+            }
         })
     }
 

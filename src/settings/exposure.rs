@@ -28,9 +28,10 @@ impl Transition {
         if entries(chosen).any(|(key, entry)| key.opens(entry) || key.names_this_machine(entry)) {
             return Ok(Self::KeepsAddress);
         }
-        Ok(match has_other_machines()? {
-            true => Self::KeepsMachines,
-            false => Self::Closes,
+        Ok(if has_other_machines()? {
+            Self::KeepsMachines
+        } else {
+            Self::Closes
         })
     }
 

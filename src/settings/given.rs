@@ -47,17 +47,21 @@ impl<T: Args> Args for Flags<T> {
     fn augment_args(command: Command) -> Command {
         let first = command.get_arguments().count();
         let mut positions = 0..;
-        let command = T::augment_args(command).mut_args(|arg| match positions.next() >= Some(first) {
-            true => arg.requires(clap::builder::Resettable::Reset),
-            false => arg,
+        let command = T::augment_args(command).mut_args(|arg| {
+            if positions.next() >= Some(first) {
+                arg.requires(clap::builder::Resettable::Reset)
+            } else {
+                arg
+            }
         });
         let can_close = command
             .get_arguments()
             .skip(first)
             .any(|arg| arg.get_long() == Some(LOCAL_ONLY));
-        match can_close {
-            true => command.arg(lan_flag()),
-            false => command,
+        if can_close {
+            command.arg(lan_flag())
+        } else {
+            command
         }
     }
 

@@ -70,9 +70,12 @@ impl Entry {
 impl Key {
     /// Returns the command line that gives the setting these values.
     pub fn arguments(&self, values: &[String]) -> Vec<String> {
-        let argument = |value: &String| match self.is_switch {
-            true => (value == "true").then(|| format!("--{}", self.name)),
-            false => Some(format!("--{}={value}", self.name)),
+        let argument = |value: &String| {
+            if self.is_switch {
+                (value == "true").then(|| format!("--{}", self.name))
+            } else {
+                Some(format!("--{}={value}", self.name))
+            }
         };
         values.iter().filter_map(argument).collect()
     }
@@ -80,9 +83,10 @@ impl Key {
     /// Returns the command line that gives the setting this entry. Unlike a default, a chosen `local-only:
     /// false` has a flag.
     pub(super) fn flags(&self, entry: &Entry) -> Vec<String> {
-        match self.is_lan(entry) {
-            true => vec![format!("--{LAN}")],
-            false => self.arguments(&entry.values),
+        if self.is_lan(entry) {
+            vec![format!("--{LAN}")]
+        } else {
+            self.arguments(&entry.values)
         }
     }
 

@@ -391,9 +391,10 @@ impl Start {
 impl Recall {
     /// Returns what the next start of a stopped cluster takes from its record.
     fn unless(forget_flags: bool) -> Self {
-        match forget_flags {
-            true => Self::Nothing,
-            false => Self::Remembered,
+        if forget_flags {
+            Self::Nothing
+        } else {
+            Self::Remembered
         }
     }
 }

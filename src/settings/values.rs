@@ -42,9 +42,10 @@ pub fn kubernetes_minor(text: &str) -> Result<u32, &'static str> {
 }
 
 pub fn dns_label(text: &str) -> Result<String, &'static str> {
-    match skiff_control::dns1123_label(text).is_empty() {
-        true => Ok(text.to_owned()),
-        false => Err("use at most 63 lower-case letters and digits, with '-' between them"),
+    if skiff_control::dns1123_label(text).is_empty() {
+        Ok(text.to_owned())
+    } else {
+        Err("use at most 63 lower-case letters and digits, with '-' between them")
     }
 }
 

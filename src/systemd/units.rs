@@ -59,12 +59,13 @@ impl UnitSettings {
 
     fn daemon(&self, description: &str, order: &str, command: &str, service: &str) -> String {
         // A user's service manager knows neither of the system's targets.
-        let (network, target) = match self.is_user {
-            true => ("", "default.target"),
-            false => (
+        let (network, target) = if self.is_user {
+            ("", "default.target")
+        } else {
+            (
                 "Wants=network-online.target\nAfter=network-online.target\n",
                 "multi-user.target",
-            ),
+            )
         };
         let environment = self.environment_file.as_deref().and_then(Path::to_str);
         let environment = environment.filter(|path| !path.contains(char::is_control));

@@ -37,9 +37,10 @@ impl Policies {
         if !has_layout && !is_only_server(paths) {
             return Ok(Self::Elsewhere);
         }
-        let nodes = match has_layout {
-            true => Node::all(paths).into_iter().map(|node| node.paths).collect(),
-            false => vec![paths.clone()],
+        let nodes = if has_layout {
+            Node::all(paths).into_iter().map(|node| node.paths).collect()
+        } else {
+            vec![paths.clone()]
         };
         let stores = Vec::from_iter(nodes.iter().map(volumes::store));
         if !stores.iter().any(Store::may_have_volumes) {

@@ -115,9 +115,10 @@ impl Layout {
     }
 
     pub fn save(&self, cluster: &Paths) -> Result<()> {
-        let format = match self.profiles.is_empty() {
-            true => WITHOUT_PROFILES,
-            false => FORMAT,
+        let format = if self.profiles.is_empty() {
+            WITHOUT_PROFILES
+        } else {
+            FORMAT
         };
         Ok(skiff_control::pki::write_private(
             &cluster.data.join(names::LAYOUT),

@@ -134,9 +134,10 @@ pub fn cluster_of(data: &Path) -> Option<&Path> {
 
 /// Returns the local node with this data directory, and the data directory of its cluster.
 pub(super) fn locate(data: &Path) -> Option<(NodeId, &Path)> {
-    match Layout::exists(data) {
-        true => Some((NodeId::FIRST, data)),
-        false => NodeId::of_dir(data).zip(cluster_of(data)),
+    if Layout::exists(data) {
+        Some((NodeId::FIRST, data))
+    } else {
+        NodeId::of_dir(data).zip(cluster_of(data))
     }
 }
 

@@ -43,9 +43,10 @@ impl State {
 
     /// Reads the state. Returns `None` unless the cluster runs, because the file may have outlived a reboot.
     pub fn load(cluster: &Paths) -> Result<Option<Self>> {
-        match is_running(cluster) {
-            true => Self::read(&cluster.run),
-            false => Ok(None),
+        if is_running(cluster) {
+            Self::read(&cluster.run)
+        } else {
+            Ok(None)
         }
     }
 

@@ -117,9 +117,10 @@ async fn send(target: &Target, remote: &Remote, upload: &Upload) -> Result<()> {
     );
     let progress = Progress::default();
     let pushed = progress::show("pushing", &progress, push(remote, upload, &progress)).await?;
-    let cluster = match target.is_server {
-        true => "the cluster".into(),
-        false => remote.config.cluster_url.to_string(),
+    let cluster = if target.is_server {
+        "the cluster".into()
+    } else {
+        remote.config.cluster_url.to_string()
     };
     eprintln!(
         "skiff: sent {} to {cluster}; its nodes get the image from {}",

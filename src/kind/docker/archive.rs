@@ -30,9 +30,10 @@ pub fn pack(source: &str, follows_link: bool, stream: &mut impl Write) -> Result
         Some(name) if !source.trim_end_matches('/').ends_with("/.") => name,
         _ => ".".as_ref(),
     };
-    let path = match follows_link {
-        true => fs::canonicalize(source),
-        false => fs::symlink_metadata(source).map(|_| source.into()),
+    let path = if follows_link {
+        fs::canonicalize(source)
+    } else {
+        fs::symlink_metadata(source).map(|_| source.into())
     };
     let path = path.with_context(|| format!("read {source:?}"))?;
     // A builder that is dropped ends the archive, and the reader would take it for complete.

@@ -62,9 +62,10 @@ fn execute(node: &Node, args: &ExecArgs, broker: BorrowedFd<'_>) -> Result<i32> 
         &*words[0]
     });
     command.env_clear().env("HOME", "/root");
-    match has_terminal {
-        true => command.arg0(TERMINAL_HELPER).args(words).env("TERM", "xterm"),
-        false => command.args(&words[1..]).process_group(0),
+    if has_terminal {
+        command.arg0(TERMINAL_HELPER).args(words).env("TERM", "xterm")
+    } else {
+        command.args(&words[1..]).process_group(0)
     };
     if let Some(user) = &args.user {
         set_user(&mut command, user).with_context(|| format!("find the user {user:?}"))?;

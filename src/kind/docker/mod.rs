@@ -291,9 +291,10 @@ fn stop(node: &Node, timeout: Option<u64>) -> Result<()> {
 /// Starts a node. If its whole cluster is down, as after a reboot, that starts with all its nodes.
 fn start(node: &Node) -> Result<()> {
     let mut start = node.cluster.skiff();
-    match topology::is_running(&node.cluster.paths) {
-        true => start.args(["node", "start", &node.number.to_string()]),
-        false => start.arg("up"),
+    if topology::is_running(&node.cluster.paths) {
+        start.args(["node", "start", &node.number.to_string()])
+    } else {
+        start.arg("up")
     };
     cluster::run(&mut start)
 }

@@ -131,14 +131,15 @@ fn describe(image: &Image) -> Value {
 fn table(images: &[Image], has_whole_ids: bool) -> Vec<Vec<String>> {
     let mut table = vec![["IMAGE", "TAG", "IMAGE ID", "SIZE"].map(String::from).to_vec()];
     for image in images {
-        let id = match has_whole_ids {
-            true => image.id.clone(),
-            false => image
+        let id = if has_whole_ids {
+            image.id.clone()
+        } else {
+            image
                 .id
                 .trim_start_matches("sha256:")
                 .chars()
                 .take(SHORT_ID_LENGTH)
-                .collect(),
+                .collect()
         };
         let mut names = Vec::from_iter(image.tags.iter().filter_map(|name| name.rsplit_once(':')));
         if names.is_empty() {

@@ -102,9 +102,10 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::Import {
             index_name, archive, ..
         } => {
-            let file = match archive.as_os_str() == "-" {
-                true => io::stdin().as_fd().try_clone_to_owned().map(File::from),
-                false => File::open(&archive),
+            let file = if archive.as_os_str() == "-" {
+                io::stdin().as_fd().try_clone_to_owned().map(File::from)
+            } else {
+                File::open(&archive)
             };
             let file = file.with_context(|| format!("open {archive:?}"))?;
             for image in ask(&Request::Import { name: index_name }, Some(file.as_fd()))? {
@@ -157,9 +158,10 @@ fn list(is_quiet: bool) -> Result<()> {
             table.push(vec![name.clone(), "-".into(), digest.into(), amount(image.size)]);
         }
     }
-    match is_quiet {
-        true => table[1..].iter().for_each(|row| say!("{}", row[0])),
-        false => say!("{}", align(&table).join("\n")),
+    if is_quiet {
+        table[1..].iter().for_each(|row| say!("{}", row[0]))
+    } else {
+        say!("{}", align(&table).join("\n"))
     }
     Ok(())
 }

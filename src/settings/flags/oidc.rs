@@ -77,9 +77,10 @@ impl OidcArgs {
             groups_claim: self.oidc_groups_claim.clone().unwrap_or_default(),
             groups_prefix: self.oidc_groups_prefix.clone().unwrap_or_default(),
             required_claims: self.oidc_required_claim.clone(),
-            signing_algs: match self.oidc_signing_algs.is_empty() {
-                true => vec!["RS256".into()],
-                false => self.oidc_signing_algs.clone(),
+            signing_algs: if self.oidc_signing_algs.is_empty() {
+                vec!["RS256".into()]
+            } else {
+                self.oidc_signing_algs.clone()
             },
         };
         Some(Config::Flags {
