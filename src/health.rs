@@ -14,7 +14,7 @@ use skiff_control::members::identity::Identity;
 use skiff_health::{Health, Reason, StopImpact};
 
 use crate::{
-    executor, kubeconfig, members,
+    earlier_releases, executor, kubeconfig, members,
     output::{self, printable, say},
     paths::Paths,
     process,
@@ -28,8 +28,7 @@ pub async fn ask(client: &Client) -> Result<Health> {
     let request = Request::get(skiff_health::PATH).body(Vec::new())?;
     match client.request(request).await {
         Err(kube::Error::Api(status)) if status.code == 404 => {
-            let list = members::ask(client).await?;
-            Health::from_members(list, jiff::Timestamp::now()).context("parse the list of members")
+            earlier_releases::health_from_members(members::ask(client).await?)
         }
         answer => answer.context("ask for the cluster's health"),
     }

@@ -2,7 +2,7 @@
 
 use std::{
     net::{IpAddr, SocketAddr},
-    sync::{Arc, OnceLock},
+    sync::Arc,
     time::Duration,
 };
 
@@ -112,8 +112,7 @@ impl NodeCredentials {
 pub fn join(paths: &Paths, url: &str, token: &str, node: &str, node_ip: Option<IpAddr>) -> Result<()> {
     let pin = pin(token, 'K').context("a node token is required (run `skiff token` on a server)")?;
     let authority = authority(url)?;
-    // A displaced node must not rejoin: a server of an earlier release, or one restored from a backup, would
-    // give it the name back.
+    // A displaced node must not rejoin: a server that was restored from a backup would give it the name back.
     if let Some(displaced) = displacement(paths)?.filter(|displaced| displaced.node == node) {
         return Err(displaced.into());
     }
@@ -122,11 +121,11 @@ pub fn join(paths: &Paths, url: &str, token: &str, node: &str, node_ip: Option<I
         let address = node_ip.unwrap_or(local);
         json!({"token": token, "node": node, "csr": csr, "address": address, "source": local})
     };
-    let (ca_pem, answer) = executor::runtime()?
+    let answer = executor::runtime()?
         .block_on(post(&authority, pin, "/skiff/v1/join", body))
         .with_context(|| format!("join {url}"))?;
-    // A server that knows nothing of a next CA sends no list; the pinned CA is used then.
-    let ca_pem = answer["authorities"].as_str().map_or(ca_pem, str::to_owned);
+    let ca_pem = answer["authorities"].as_str();
+    let ca_pem = ca_pem.context("the server's response has no CA certificate")?;
     let certificate_pem = answer["certificate"]
         .as_str()
         .context("the server's response has no certificate")?
@@ -140,14 +139,8 @@ pub fn join(paths: &Paths, url: &str, token: &str, node: &str, node_ip: Option<I
         paths.data
     );
     fixed.record(&paths.data)?;
-    save(
-        paths,
-        &format!("https://{authority}"),
-        &ca_pem,
-        node,
-        certificate_pem,
-        &key,
-    )
+    let url = format!("https://{authority}");
+    save(paths, &url, ca_pem, node, certificate_pem, &key)
 }
 
 /// Joins the server at `url`, whose keys are in the same data directory.
@@ -261,39 +254,27 @@ pub fn pin(token: &str, letter: char) -> Result<&str> {
     Ok(pin)
 }
 
-/// Posts JSON to a server whose CA is the pinned one, and returns that CA's certificate and the response.
-/// `body` receives this machine's source address towards that server.
+/// Posts JSON to a server whose CA is the pinned one, and returns the response. `body` receives this
+/// machine's source address towards that server.
 pub async fn post(
     authority: &str,
     pin: &str,
     path: &str,
     body: impl FnOnce(IpAddr) -> Value,
-) -> Result<(String, Value)> {
+) -> Result<Value> {
     tokio::time::timeout(RESPONSE_TIMEOUT, ask(authority, pin, path, body))
         .await
         .with_context(|| format!("{authority} did not respond within {RESPONSE_TIMEOUT:?}"))?
 }
 
-async fn ask(
-    authority: &str,
-    pin: &str,
-    path: &str,
-    body: impl FnOnce(IpAddr) -> Value,
-) -> Result<(String, Value)> {
+async fn ask(authority: &str, pin: &str, path: &str, body: impl FnOnce(IpAddr) -> Value) -> Result<Value> {
     let address: SocketAddr = tokio::net::lookup_host(authority)
         .await
         .with_context(|| format!("look up {authority}"))?
         .next()
         .ok_or_else(|| anyhow!("{authority} has no address"))?;
-    let found = Arc::new(OnceLock::new());
-
     let pin = pin.to_owned();
-    let seen = Arc::clone(&found);
-    let verifier = RuleVerifier::new(move |shown: PresentedChain<'_>| {
-        let ca = pinned(&pin, shown)?;
-        seen.get_or_init(|| ca);
-        Ok(())
-    });
+    let verifier = RuleVerifier::new(move |shown: PresentedChain<'_>| verify_pinned(&pin, shown));
     let config = skiff_socket::tls::client_with(verifier).with_no_client_auth();
     let tcp = tokio::net::TcpStream::connect(address)
         .await
@@ -329,13 +310,11 @@ async fn ask(
             reason.unwrap_or_else(|| status.to_string())
         );
     }
-    let answer: Value = serde_json::from_slice(&bytes).context("parse the server's response")?;
-    let ca = found.get().context("the server presented no CA certificate")?;
-    Ok((pem::encode(&pem::Pem::new("CERTIFICATE", ca.clone())), answer))
+    serde_json::from_slice(&bytes).context("parse the server's response")
 }
 
-/// Returns the pinned CA from a server's certificate chain, if it signed the server's certificate.
-fn pinned(pin: &str, shown: PresentedChain<'_>) -> Result<Vec<u8>, Error> {
+/// Fails unless a server's certificate chain has the pinned CA, and that has signed the server's certificate.
+fn verify_pinned(pin: &str, shown: PresentedChain<'_>) -> Result<(), Error> {
     let ca = shown
         .intermediates
         .iter()
@@ -357,7 +336,7 @@ fn pinned(pin: &str, shown: PresentedChain<'_>) -> Result<Vec<u8>, Error> {
         now,
     } = shown;
     verifier.verify_server_cert(certificate, intermediates, name, ocsp, now)?;
-    Ok(ca.to_vec())
+    Ok(())
 }
 
 #[cfg(test)]

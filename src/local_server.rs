@@ -70,6 +70,13 @@ impl LocalServer {
         )?)
     }
 
+    /// Whether the server that has last started here is of release 0.4.0 or an earlier one. Those did not
+    /// record the address that they listen on, and 0.1.0 wrote no record at all.
+    pub fn is_too_old(paths: &Paths) -> bool {
+        let found = FORMAT.read::<Self>(&paths.run.join(names::SERVER_ADDRESS));
+        paths.ca_key().exists() && !matches!(found, Ok(Some(server)) if server.listening.is_some())
+    }
+
     /// Returns `None` unless a server with this data directory has started since the machine did.
     pub fn load(paths: &Paths) -> Option<Self> {
         // The server writes the file at each start. Callers treat one that cannot be read like a server that

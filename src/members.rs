@@ -51,7 +51,7 @@ pub fn join(
         }),
     };
     let body = serde_json::to_value(&request)?;
-    let (_, answer) = executor::runtime()?
+    let answer = executor::runtime()?
         .block_on(post(&authority(url)?, pin, &format!("{PATH}/join"), |_| body))
         .with_context(|| format!("join {url}"))?;
     let answer: JoinAnswer = serde_json::from_value(answer).context("parse the server's response")?;

@@ -73,7 +73,7 @@ pub fn is_waiting(paths: &Paths) -> bool {
 pub fn interrupted_restore(paths: &Paths) -> Result<Option<String>> {
     let mark = paths.data.join(names::RESTORING);
     let words = if_present(fs::read_to_string(&mark)).with_context(|| format!("read {mark:?}"))?;
-    // After a rollback, a release that ignores the mark may have used the store.
+    // The mark of a finished restore may return after a power loss.
     if words.is_some() && has_log(paths)? {
         return Ok(None);
     }

@@ -47,7 +47,7 @@ pub struct Manifest {
     pub created: jiff::Timestamp,
     pub cluster: FixedSettings,
     pub keys: Keys,
-    /// The record of the machine's last start. Releases up to 0.4.0 neither write nor read it.
+    /// The record of the machine's last start. The backups of releases up to 0.4.0 lack it.
     #[serde(default)]
     pub settings: Option<Layer>,
     /// The volumes whose files follow the snapshot, in their order. Version 1 has none.

@@ -51,8 +51,7 @@ pub fn print(members: &Value) {
             text("address"),
             text("role"),
             state.join(", "),
-            // A leader of release 0.1.0 reports no versions.
-            member["version"].as_str().unwrap_or("unknown")
+            text("version")
         );
     }
 }

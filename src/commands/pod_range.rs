@@ -77,8 +77,7 @@ pub fn run(paths: &Paths, action: &PodRangeAction) -> Result<()> {
     })
 }
 
-/// Refuses a range that would hide Services, nodes or this host's networks, or that some agent could not
-/// route.
+/// Refuses a range that would hide Services, nodes or this host's networks.
 fn check_surroundings(
     range: &PodRange,
     fixed: &FixedSettings,
@@ -92,25 +91,12 @@ fn check_surroundings(
     let added = added.iter().filter_map(|one| one.spec.as_ref()?.cidrs.as_ref());
     let added = added.flatten().filter_map(|cidr| cidr.parse().ok());
     range.check_apart("Service range", services.into_iter().flatten().chain(added))?;
-    let statuses = || {
-        nodes
-            .iter()
-            .filter_map(|node| Some((node.name_any(), node.status.as_ref()?)))
-    };
-    let addresses = statuses().flat_map(|(_, status)| status.addresses.iter().flatten());
+    let statuses = nodes.iter().filter_map(|node| node.status.as_ref());
+    let addresses = statuses.flat_map(|status| status.addresses.iter().flatten());
     let addresses = addresses.filter_map(|entry| entry.address.parse::<IpAddr>().ok());
     range.check_apart("node address", addresses.map(IpNet::from))?;
     let host = HostRoutes::read().context("read this host's routes")?;
     range.check_apart("host network", host.networks.iter().map(|network| network.range))?;
-    let old: Vec<String> = statuses()
-        .filter(|(_, status)| crate::earlier_releases::cannot_route_added_ranges(status))
-        .map(|(name, _)| name)
-        .collect();
-    ensure!(
-        old.is_empty(),
-        "skiff 0.1.0 cannot route added pod ranges; upgrade or delete these nodes first: {}",
-        old.join(", ")
-    );
     Ok(())
 }
 

@@ -105,7 +105,7 @@ pub fn run(paths: &Paths, args: &RestoreArgs) -> Result<()> {
         Some(settings) => Some(Record::restore(paths, settings).context("record the backup's settings")?),
         None => None,
     };
-    // The identity is next, so that not even a release that ignores the mark starts an empty cluster here.
+    // The identity says that a store must exist, so that no server starts an empty cluster with these keys.
     let identity = Identity {
         stored: true,
         ..Identity::first().alone()

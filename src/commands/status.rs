@@ -309,7 +309,7 @@ async fn ask(choice: &Choice, server: &mut Option<ServerStatus>) -> Result<Clust
     }
     if choice.is_api_only() {
         match administration::ask(choice, &client, &Query::Server).await {
-            Err(error) if error.is::<administration::EarlierRelease>() => {
+            Err(error) if error.is::<crate::earlier_releases::UnknownQuery>() => {
                 eprintln!("skiff: warning: scheduled backups and manifests are not shown: {error}");
             }
             status => *server = Some(status?),
@@ -318,8 +318,7 @@ async fn ask(choice: &Choice, server: &mut Option<ServerStatus>) -> Result<Clust
     let nodes = Api::<Node>::all(client.clone())
         .list(&ListParams::default())
         .await?;
-    // A server of an earlier release has no cluster images. The rest of the status is shown after any failure
-    // of this request.
+    // The rest of the status is shown after any failure of this request.
     let mut images_at_risk = super::image::remote::list(&client).await.unwrap_or_default();
     images_at_risk.retain(|image| image.is_at_risk);
     let volumes = volume::noteworthy(&client).await.unwrap_or_else(|error| {

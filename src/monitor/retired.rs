@@ -12,8 +12,8 @@ use skiff_node_agent::RestartConfig;
 use super::{CHILD_STOP_TIMEOUT, notify};
 use crate::process::{self, Process};
 
-/// The environment variable by which a parent promises to start a successor when its child retires. The
-/// monitor of 0.2.0 would wait for the child's exit.
+/// The environment variable by which a parent promises to start a successor when its child retires. Any
+/// other parent would wait for the child's exit.
 pub const VARIABLE: &str = "SKIFF_HANDOVER";
 const PREFIX: &str = "draining-";
 const DEFAULT_DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -21,7 +21,7 @@ const DEFAULT_DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
 const MAX_PROCESSES: usize = 4;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Returns the directory for a role's records, which earlier releases also know and remove.
+/// Returns the directory for a role's records.
 fn dir(run: &Path, role: &str) -> PathBuf {
     run.join(if role == process::SWITCH {
         process::SWITCH_DIR
@@ -84,7 +84,7 @@ pub fn has_left(run: &Path, role: &str, process: Process) -> bool {
     !process.is_alive() || all(run, role).contains(&process) && !has_role()
 }
 
-/// Makes a process give up its role, and waits until it has. A server, or a process of 0.2.0, exits.
+/// Makes a process give up its role, and waits until it has. A server exits.
 pub fn retire(run: &Path, role: &str, process: Process) {
     process.signal(Signal::SIGTERM);
     let deadline = Instant::now() + CHILD_STOP_TIMEOUT;

@@ -3,7 +3,7 @@
 
 /// The settings that the cluster's first start fixes.
 pub const FIXED_SETTINGS: &str = "cluster.json";
-/// The record of the last start. Every starter writes it, under the name that earlier releases also read.
+/// The record of the last start. Every starter writes it, and not only `skiff up`.
 pub const RECORD: &str = "up.json";
 /// The nodes of a cluster that has several on this machine.
 pub const LAYOUT: &str = "local-nodes.json";

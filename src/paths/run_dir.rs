@@ -18,10 +18,7 @@ use skiff_support::remedy;
 use skiff_support::versioned::Format;
 
 use super::{MAX_RUN_DIR_BYTES, Paths, entries, if_present, is_same, list, real};
-use crate::{
-    earlier_releases,
-    process::{self, Process},
-};
+use crate::process::{self, Process};
 
 pub(super) const RECORD: &str = "run-dir.json";
 pub(super) const OWNER: &str = "owner.json";
@@ -78,20 +75,7 @@ impl RunDirLocator {
                 .find(|(_, usage)| *usage == wanted)
                 .map(|(run, _)| run.clone())
         };
-        // An earlier release used a default for any data directory, and the host's network may still be set
-        // up from there.
-        let inherited = || {
-            let is_earlier = recorded(data).is_none();
-            let is_left =
-                |run: &&PathBuf| owner(run).is_none() && earlier_releases::may_have_left_network(data, run);
-            let mut free = known
-                .iter()
-                .filter(|(_, usage)| is_earlier && *usage == Usage::Free);
-            free.find_map(|(run, _)| Some(run).filter(is_left).cloned())
-        };
-        let found = with(Usage::Active)
-            .or_else(|| with(Usage::Idle))
-            .or_else(inherited);
+        let found = with(Usage::Active).or_else(|| with(Usage::Idle));
         found.unwrap_or_else(|| {
             if is_default {
                 self.defaults[0].clone()

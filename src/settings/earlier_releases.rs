@@ -9,7 +9,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use clap::{Arg, ArgAction, Args as _};
 
-use super::{Flags, Key, Layer, Part, Settings, Source, exposure, key::LOCAL_ONLY, layer, slot::Slot};
+use super::{Flags, Key, Layer, Part, Settings, Source, Start, exposure, key::LOCAL_ONLY, layer, slot::Slot};
 use crate::{
     paths::{Paths, named, names},
     process,
@@ -46,7 +46,7 @@ pub fn recover(paths: &Paths, options: &[String], slot: Option<Slot>) -> Result<
 }
 
 /// Adds the settings that the processes or the units have, and the record lacks. The record may
-/// not have been written on a full disk, or an earlier release may have installed the units after a rollback.
+/// not have been written on a full disk, or by the earlier release that installed the units.
 pub fn add_missing(paths: &Paths, recorded: &mut Layer) -> Result<()> {
     if paths.data.join(names::LAYOUT).exists() {
         return Ok(());
@@ -62,6 +62,22 @@ pub fn add_missing(paths: &Paths, recorded: &mut Layer) -> Result<()> {
         }
     }
     Ok(())
+}
+
+impl Start {
+    /// Returns the settings for the successor of a running monitor. They are closed to the network if this
+    /// start closes a cluster that 0.5.0 has run without `--local-only`.
+    ///
+    /// Remove in the release after 0.6.0.
+    pub fn close_if_due(&self, running: Settings) -> Result<Settings, clap::Error> {
+        if !self.decides_exposure() || !self.settings.node.local_only {
+            return Ok(running);
+        }
+        let mut layer = running.layer();
+        layer.retain(|name, entry| Key::named(name).is_some_and(|key| !key.opens(entry)));
+        layer.extend(exposure::closed_by_default());
+        Settings::from_arguments(layer::arguments(&layer, |key| key.part != Part::Joining))
+    }
 }
 
 /// Leaves out the addresses that follow from `--local-only`. A monitor spells them out, but they must end

@@ -119,7 +119,8 @@ fn a_cluster_of_release_0_5_0_closes_unless_it_has_an_address_or_another_machine
             machine.inherit(&recorded);
             let first = machine.up_beside("", phase, has_other_machines).unwrap();
             assert!(first.dropped().concat().contains(notice), "{recorded}");
-            assert_eq!(first.closes_cluster(), notice == "up --lan");
+            let successor = first.close_if_due(Settings::defaults()).unwrap();
+            assert_eq!(successor.node.local_only, notice == "up --lan");
             // The decision is made and told once.
             let next = machine
                 .up_beside("", Phase::Stopped, !has_other_machines)

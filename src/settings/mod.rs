@@ -82,7 +82,7 @@ impl Settings {
         Self::from_arg_matches(&Self::parser().try_get_matches_from(words)?)
     }
 
-    /// Parses the command line of processes that already run, and that a later release may have started.
+    /// Parses the command line of processes that already run, and that another release may have started.
     pub fn of_running(words: &[String]) -> anyhow::Result<Self> {
         Self::from_arguments(words).map_err(|error| {
             let reason = merge::reason(&error);
@@ -127,14 +127,6 @@ impl Settings {
             });
         }
         arguments(&asked, |_| true)
-    }
-
-    /// Returns these settings with the cluster closed to the network.
-    pub fn closed(&self) -> Result<Self, clap::Error> {
-        let mut layer = self.layer();
-        layer.retain(|name, entry| Key::named(name).is_some_and(|key| !key.opens(entry)));
-        layer.extend(exposure::closed_by_default());
-        Self::from_arguments(arguments(&layer, |key| key.part != Part::Joining))
     }
 
     /// Returns these settings with other values for some, which have the names of their flags.

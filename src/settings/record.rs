@@ -4,10 +4,11 @@ use std::{fs::File, path::Path};
 
 use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
+use skiff_control::pki::write_private;
 use skiff_support::versioned::Format;
 
 use super::{
-    Entry, GivenSettings, Key, Layer, Lifetime, Recall, Source, arguments, earlier_releases, exposure,
+    Entry, GivenSettings, Key, Layer, Lifetime, Recall, Source, earlier_releases, exposure,
     key::{ALLOW_UPGRADES, LOCAL_ONLY, Need},
     layer::entries,
     merge,
@@ -24,8 +25,8 @@ const FORMAT: Format = Format {
 struct RecordFile {
     #[serde(flatten)]
     slots: Slots,
-    /// The settings as flags. Releases 0.3.0 and 0.4.0 read and write only these, so a rollback keeps the
-    /// ports closed.
+    /// The settings as flags, which are all that releases 0.3.0 and 0.4.0 have recorded.
+    #[serde(default, skip_serializing)]
     options: Vec<String>,
     /// Absent if one of those releases wrote the file.
     #[serde(default)]
@@ -57,17 +58,11 @@ impl Record {
         Self::from_stored(paths, RecordFile::read(&paths.data)?)
     }
 
-    fn from_stored(
-        paths: &Paths,
-        RecordFile {
-            slots,
-            options,
-            settings,
-        }: RecordFile,
-    ) -> Result<Self> {
-        let settings = match settings {
+    fn from_stored(paths: &Paths, stored: RecordFile) -> Result<Self> {
+        let slots = stored.slots;
+        let settings = match stored.settings {
             Some(settings) => settings,
-            None => earlier_releases::recover(paths, &options, slots.slot)
+            None => earlier_releases::recover(paths, &stored.options, slots.slot)
                 .context("recover the settings of the previous start")?,
         };
         Ok(Self { slots, settings })
@@ -90,17 +85,12 @@ impl Record {
         if is_current && record == before {
             return Ok(());
         }
-        let mut chosen = record.settings.clone();
-        chosen.retain(|name, entry| Key::named(name).is_some_and(|key| key.is_chosen(entry)));
-        let stored = RecordFile {
+        let text = FORMAT.encode(&RecordFile {
             slots: record.slots,
-            options: arguments(&chosen, |_| true),
+            options: Vec::new(),
             settings: Some(record.settings),
-        };
-        Ok(skiff_control::pki::write_private(
-            &paths.data.join(names::RECORD),
-            &FORMAT.encode(&stored),
-        )?)
+        });
+        Ok(write_private(&paths.data.join(names::RECORD), &text)?)
     }
 
     /// Reads the record, with the settings that only the processes or the units have. A starting

@@ -181,14 +181,9 @@ impl Start {
     }
 
     /// Whether this start is the first to say if the cluster is open.
-    fn decides_exposure(&self) -> bool {
+    pub(super) fn decides_exposure(&self) -> bool {
         let is_known = |previous: &Layer| previous.contains_key(LOCAL_ONLY);
         self.chosen.contains_key(LOCAL_ONLY) && !self.previous.as_ref().is_some_and(is_known)
-    }
-
-    /// Whether this start closes a cluster that has been open without `--lan`.
-    pub fn closes_cluster(&self) -> bool {
-        self.decides_exposure() && self.settings.node.local_only
     }
 
     /// Refuses a remembered setting that cannot be honoured.

@@ -461,15 +461,10 @@ fn the_flags_in_the_units_of_release_0_4_0_are_recovered() {
 }
 
 #[test]
-fn a_rollback_finds_the_flags_and_its_own_start_counts_afterwards() {
+fn a_record_that_has_only_flags_counts_for_the_next_start() {
     let machine = Machine::new(None);
     machine.start("--local-only").unwrap();
     let path = machine.paths.data.join(names::RECORD);
-    let written: serde_json::Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
-    assert_eq!(
-        (&written["version"], &written["options"]),
-        (&1.into(), &serde_json::json!(["--local-only"]))
-    );
     std::fs::write(
         &path,
         r#"{"version":1,"slot":null,"range_slot":null,"options":["--kubelet-port=off"]}"#,

@@ -22,8 +22,6 @@ const FORMAT: Format = Format {
     remedy: "restore it from a copy. Or save the volumes with the command `volume export`, and create the cluster again after a \
              purge, which deletes its objects, images, keys and volumes",
 };
-/// The format of a layout without profiles, which releases that know none can still read.
-const WITHOUT_PROFILES: Format = Format { version: 1, ..FORMAT };
 const MAX_NODES: u8 = 32;
 
 const fn slash_24(first: u8, second: u8, third: u8) -> Ipv4Net {
@@ -115,15 +113,8 @@ impl Layout {
     }
 
     pub fn save(&self, cluster: &Paths) -> Result<()> {
-        let format = if self.profiles.is_empty() {
-            WITHOUT_PROFILES
-        } else {
-            FORMAT
-        };
-        Ok(skiff_control::pki::write_private(
-            &cluster.data.join(names::LAYOUT),
-            &format.encode(self),
-        )?)
+        let path = cluster.data.join(names::LAYOUT);
+        Ok(skiff_control::pki::write_private(&path, &FORMAT.encode(self))?)
     }
 
     /// Returns the layout for `skiff up`: the stored one, or a new one; `None` for a cluster of one node

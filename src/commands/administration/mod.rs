@@ -17,6 +17,7 @@ pub use self::answer::{JoinInfo, NewToken, Query, Responder, ServerStatus, Token
 use crate::{
     backup::rotation,
     choice::{self, Choice},
+    earlier_releases::UnknownQuery,
     kubeconfig::Failover,
     paths::Paths,
 };
@@ -24,13 +25,6 @@ use crate::{
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The logs of a server can have many megabytes.
 const LOGS_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// The error for a server that lacks a [`Query`].
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "the server runs an earlier release of skiff: upgrade it, or run this command on its machine without a kubeconfig"
-)]
-pub struct EarlierRelease;
 
 /// Connects to the chosen cluster. Fails if a user's kubeconfig leads to no server of skiff.
 pub async fn connect(choice: &Choice) -> Result<Failover> {
@@ -70,7 +64,7 @@ pub async fn ask<T: DeserializeOwned>(choice: &Choice, client: &Client, query: &
     match (answered, choice.server_paths()) {
         (Ok(Ok(text)), _) => serde_json::from_str(&text).context("parse the server's answer"),
         (_, Some(paths)) => ask_offline(paths, query),
-        (Ok(Err(kube::Error::Api(status))), None) if status.code == 404 => Err(EarlierRelease.into()),
+        (Ok(Err(kube::Error::Api(status))), None) if status.code == 404 => Err(UnknownQuery.into()),
         (Ok(Err(error)), None) => Err(error.into()),
         (Err(_), None) => Err(anyhow!("the server has not answered within {limit:?}")),
     }

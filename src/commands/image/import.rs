@@ -127,11 +127,6 @@ async fn send(target: &Target, remote: &Remote, upload: &Upload) -> Result<()> {
         amount(pushed.sent),
         pushed.nodes
     );
-    if let count @ 1.. = pushed.outdated_nodes {
-        eprintln!(
-            "skiff: warning: nodes that run an earlier release ({count}) ignore it; upgrade them, or import it there"
-        );
-    }
     Ok(())
 }
 

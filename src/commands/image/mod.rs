@@ -208,7 +208,7 @@ async fn images_in_use(paths: &Paths, store: &ImageStore) -> Result<(Vec<String>
     };
     let client = kubeconfig::node_client(paths).await?;
     let usage = remote::usage(&client, pending.query()).await?;
-    let survey = usage.map_or_else(Survey::default, |usage| pending.answered(usage));
+    let survey = pending.answered(usage);
     let pods = Api::<Pod>::all(client);
     let own = ListParams::default().fields(&format!("spec.nodeName={node}"));
     let pods = tokio::time::timeout(API_TIMEOUT, pods.list(&own)).await??;

@@ -7,7 +7,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::{Method, Response, header};
 use kube::client::Body;
 use skiff_image::{Progress, Section, Upload};
-use skiff_protocol::image::{NODES_HEADER, OUTDATED_HEADER, REGISTRY, repository};
+use skiff_protocol::image::{NODES_HEADER, REGISTRY, repository};
 
 use super::remote::{Remote, manifest_path};
 
@@ -21,15 +21,15 @@ pub struct PushOutcome {
     pub sent: u64,
     /// The nodes that hold the image.
     pub nodes: String,
-    pub outdated_nodes: u64,
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error("neither the archive nor the cluster has {0}")]
 pub struct MissingBlob(String);
 
-fn number(response: &Response<Body>, header: &str) -> Option<u64> {
-    response.headers().get(header)?.to_str().ok()?.parse().ok()
+fn content_length(response: Response<Body>) -> Option<u64> {
+    let length = response.headers().get(header::CONTENT_LENGTH)?;
+    length.to_str().ok()?.parse().ok()
 }
 
 /// Sends the missing blobs, then the manifests, and the names last.
@@ -43,10 +43,7 @@ pub async fn push(remote: &Remote, upload: &Upload, progress: &Progress) -> Resu
         let found = remote
             .send(Method::HEAD, &format!("{blobs}/{digest}"), Body::empty())
             .await;
-        match (
-            file,
-            found.ok().and_then(|found| number(&found, "content-length")),
-        ) {
+        match (file, found.ok().and_then(content_length)) {
             (Some(file), size) if size != Some(file.length()) => missing.push((digest, file.clone())),
             (None, None) => return Err(MissingBlob(digest.clone()).into()),
             _ => {}
@@ -69,7 +66,6 @@ pub async fn push(remote: &Remote, upload: &Upload, progress: &Progress) -> Resu
             let response = remote
                 .send(Method::PUT, &manifest_path(name), bytes.clone().into())
                 .await?;
-            pushed.outdated_nodes = number(&response, OUTDATED_HEADER).unwrap_or(0);
             pushed.nodes = response
                 .headers()
                 .get(NODES_HEADER)

@@ -41,9 +41,7 @@ impl Remote {
         let url = &remote.config.cluster_url;
         match timeout(API_TIMEOUT, remote.send(Method::GET, REGISTRY, Body::empty())).await {
             Ok(Ok(_)) => Ok(remote),
-            Ok(Err(error)) if status(&error) == Some(404) => {
-                bail!("{url} has no registry; upgrade that server")
-            }
+            Ok(Err(error)) if status(&error) == Some(404) => bail!("{url} is not a skiff server"),
             Ok(Err(error)) if status(&error) == Some(401) => {
                 bail!("{url} refuses the kubeconfig's credentials")
             }
@@ -102,14 +100,10 @@ impl Remote {
     }
 }
 
-/// Asks about the images of a node's store, with that node's credentials. `None` if the server is of release
-/// 0.4.0 or earlier.
-pub async fn usage(client: &Client, query: &UsageQuery) -> Result<Option<Usage>> {
+/// Asks about the images of a node's store, with that node's credentials.
+pub async fn usage(client: &Client, query: &UsageQuery) -> Result<Usage> {
     let request = Request::post(format!("{IMAGES}/usage")).body(serde_json::to_vec(query)?)?;
-    match timeout(API_TIMEOUT, client.request(request)).await? {
-        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(None),
-        usage => Ok(Some(usage?)),
-    }
+    Ok(timeout(API_TIMEOUT, client.request(request)).await??)
 }
 
 /// Lists the cluster's images. A node's credentials suffice.

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, fmt};
 
 use skiff_health::{Health, Reason};
 
-use crate::{output::printable, upgrade::protocol::Status};
+use crate::{earlier_releases::UPGRADED_BY_HAND, output::printable, upgrade::protocol::Status};
 
 /// A server or an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +43,8 @@ impl fmt::Display for Target {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Observation {
     Answered(Status),
-    /// The daemon runs 0.5.0 or an earlier release, which has no operations of an upgrade.
+    /// The daemon runs a release that [lacks](crate::earlier_releases::lacks_upgrade) the operations of an
+    /// upgrade.
     EarlierRelease,
     /// The daemon does not serve, for this reason.
     Down(String),
@@ -104,7 +105,7 @@ impl Plan {
         let mut pending = Vec::new();
         for (target, observation) in daemons {
             let advice = match observation {
-                Observation::EarlierRelease => by_hand(&target, "It runs 0.5.0 or earlier."),
+                Observation::EarlierRelease => by_hand(&target, UPGRADED_BY_HAND),
                 Observation::Down(why) => {
                     plan.has_failed_daemon = true;
                     format!(

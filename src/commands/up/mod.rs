@@ -1,4 +1,7 @@
-//! `skiff up`: a cluster for this user on this machine, in the background.
+//! `skiff up`: a cluster for this user on this machine, in the background. [`run`] observes the cluster's
+//! [`State`], derives a [`Plan`], and carries that out. Its caller holds the cluster's lock.
+
+mod plan;
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -8,69 +11,55 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use skiff_support::remedy;
 
+use self::plan::{HostCheck, Plan, State, Step};
 use super::check;
 use crate::{
     args::UpArgs,
     host::require_free_port,
-    local_nodes, manifests, monitor,
+    local_nodes, manifests,
+    monitor::{
+        self,
+        launch::{self, Launch},
+    },
     node::{self, readiness, volumes},
     output::say,
     paths::Paths,
     process::{self, Process},
     server_state,
     settings::{FixedSettings, GivenSettings, Phase, Record, Settings, Start},
-    systemd::services,
     topology,
 };
 
 /// Starts any process that is not running yet, waits until the node is ready, and prints the next steps.
 pub fn run(paths: &Paths, args: &UpArgs, given: &GivenSettings, forget_flags: bool, yes: bool) -> Result<()> {
     let begin = Instant::now();
-    let [monitor, server, agent] = process::ROLES.map(|role| process::surviving(&paths.run, role));
+    let processes = process::ROLES.map(|role| process::surviving(&paths.run, role));
     let layout = topology::Layout::resolve(paths, &args.size)?;
-    let has_running_nodes = topology::is_running(paths);
-    let is_running = has_running_nodes || monitor.or(server).or(agent).is_some();
-    ensure!(
-        !(is_running && (forget_flags || given.unsets_any())),
-        "skiff is already running: run {} before --forget-flags or --unset",
-        remedy!("down")
-    );
-    if let Some(command) = services::start_command(paths) {
-        bail!(
-            "skiff is installed as a service here: start it with `{command}`, or run {}",
-            remedy!("uninstall")
-        );
-    }
-    let phase = match monitor {
-        Some(monitor) if layout.is_none() && monitor.is_outdated() => Phase::Outdated,
-        _ if is_running => Phase::Running,
-        _ => Phase::Stopped,
-    };
-    let lacks_server = monitor.is_none() && server.is_none() && !has_running_nodes;
-    // The check of the machine forks, which it cannot once a look into the store has started threads.
-    let has_store = crate::paths::exists(&paths.data.join("store"))?;
-    if lacks_server && has_store {
+    let state = State::observe(paths, processes)?;
+    let plan = Plan::new(&state, forget_flags || given.unsets_any())?;
+
+    if plan.host_check == HostCheck::BeforeSettings {
         check::require_node(paths)?;
     }
     let has_other_machines = || super::joined::has_other_machines(paths);
-    let start = Start::of_up(paths, given, phase, forget_flags, has_other_machines)?;
+    let start = Start::of_up(paths, given, plan.phase, forget_flags, has_other_machines)?;
     let mut settings = start.settings.clone();
     // All checks precede the first write: a refused first start must not fix the cluster's settings.
     if let Some(layout) = &layout {
         local_nodes::options::check(&settings)?;
-        if !has_running_nodes {
+        if plan.phase == Phase::Stopped {
             local_nodes::options::check_profiles(&settings, layout)?;
         }
     }
     check_start(paths, &settings)?;
     let node = node::name(settings.node.node_name.as_deref(), paths)?;
-    if lacks_server {
+    if plan.host_check != HostCheck::Never {
         ports_are_free(&settings)?;
     }
-    if lacks_server && !has_store {
+    if plan.host_check == HostCheck::AfterSettings {
         check::require_node(paths)?;
     }
-    let _announcement = match phase {
+    let _announcement = match plan.phase {
         Phase::Outdated => Some(crate::health::confirm_stop(paths, &[paths], yes)?),
         _ => None,
     };
@@ -80,11 +69,10 @@ pub fn run(paths: &Paths, args: &UpArgs, given: &GivenSettings, forget_flags: bo
     report_ranges(&fixed, &settings, is_new);
     fixed.apply_to(&mut settings.server);
     // An existing or restored cluster must not begin to serve an Ingress that was dormant.
-    let nodes = topology::Node::all(paths);
-    if !is_running && !nodes.iter().any(|node| node.paths.data.join("store").exists()) {
+    if matches!(state, State::New) {
         settings.server.class_aliases.get_or_insert(true);
     }
-    if is_running {
+    if plan.phase != Phase::Stopped {
         Record::preserve(paths);
     }
     let timeout = Duration::from_secs(args.timeout);
@@ -102,15 +90,16 @@ pub fn run(paths: &Paths, args: &UpArgs, given: &GivenSettings, forget_flags: bo
         };
         format!("{count} nodes")
     } else {
-        let since = start_single(
-            paths,
-            &settings,
-            &start,
-            &node,
-            [monitor, server, agent],
-            begin,
-            timeout,
-        )?;
+        let mut effective = running_settings(&settings, processes)?;
+        if plan.phase == Phase::Outdated {
+            effective = start.close_if_due(effective)?;
+        }
+        check_settings_apply(&effective, &settings)?;
+        let launched = run_steps(paths, &plan.steps, &effective, &start, &node, begin, timeout)?;
+        // The earlier reports of an agent count only if it has kept running.
+        let [.., agent] = processes;
+        let is_new_agent = agent.is_none_or(|agent| monitor::retired::has_left(&paths.run, "agent", agent));
+        let since = is_new_agent.then_some(launched);
         readiness::wait_for_local_node(paths, paths, &node, since, timeout)?;
         format!("node {node}")
     };
@@ -137,69 +126,68 @@ pub fn run(paths: &Paths, args: &UpArgs, given: &GivenSettings, forget_flags: bo
     Ok(())
 }
 
-/// Starts a cluster of one node, given the processes that already run. Returns the time from which the
-/// reports of its agent count, unless the agent is the one that ran before.
-fn start_single(
+/// Starts a cluster of one node. Returns the time at which the last step began, which starts any new process.
+fn run_steps(
     paths: &Paths,
-    asked: &Settings,
+    steps: &[Step],
+    settings: &Settings,
     start: &Start,
     node: &str,
-    [monitor, server, agent]: [Option<Process>; 3],
     begin: Instant,
     timeout: Duration,
-) -> Result<Option<SystemTime>> {
-    let mut settings = running_settings(asked, [monitor, server, agent])?;
-    if start.closes_cluster() && monitor.is_some_and(Process::is_outdated) {
-        settings = settings.closed()?;
+) -> Result<SystemTime> {
+    let start_monitor = || Launch::node(paths, settings)?.wait(None);
+    let report_ready = || say!("API server ready after {:.2} s", begin.elapsed().as_secs_f64());
+    let mut launched = SystemTime::now();
+    for step in steps {
+        launched = SystemTime::now();
+        match *step {
+            Step::RecordExposure => start.record_exposure(paths),
+            Step::UseVolumeDir => {
+                if let Some(dir) = &settings.node.volume_dir {
+                    volumes::store(paths).use_dir(dir)?;
+                }
+            }
+            Step::OutwaitHeartbeat => readiness::outwait_last_heartbeat(paths),
+            Step::JoinNode => monitor::prepare(paths, settings, node)?,
+            Step::StartMonitor => {
+                start.attempt(paths, start_monitor)?;
+                report_ready();
+            }
+            Step::AdoptProcesses => {
+                start_monitor()?;
+                report_ready();
+            }
+            Step::AwaitMonitor(monitor) => {
+                launch::wait_for_running(paths, timeout)?;
+                report_running(monitor);
+            }
+            Step::ReplaceMonitor(monitor) => {
+                monitor::end_outdated(&paths.run, monitor, "server");
+                start_monitor().with_context(|| {
+                    format!(
+                        "the previous server has stopped and this version failed to start; the previous command was {}",
+                        remedy!("up {}", settings.arguments().join(" "))
+                    )
+                })?;
+                say!("restarted the server and agent with this binary; pods keep running");
+            }
+        }
     }
-    check_settings_apply(&settings, asked)?;
-    if monitor.or(server.and(agent)).is_some() {
-        start.record_exposure(paths);
-    }
-    if let Some(dir) = settings
-        .node
-        .volume_dir
-        .as_ref()
-        .filter(|_| monitor.or(agent).is_none())
+    Ok(launched)
+}
+
+fn report_running(monitor: Process) {
+    say!("skiff is already running (process {})", monitor.pid());
+    if !monitor.has_our_program()
+        && let Some(program) = monitor.program()
     {
-        // The agent does this too, but its failure would only show in its log.
-        volumes::store(paths).use_dir(dir)?;
+        say!(
+            "It runs a different binary, {}: to switch, copy this binary to that path, or run {} first",
+            program.display(),
+            remedy!("down")
+        );
     }
-    if monitor.or(server).or(agent).is_none() {
-        readiness::outwait_last_heartbeat(paths);
-    }
-    let begun = SystemTime::now();
-    match monitor {
-        Some(monitor) if monitor.is_outdated() => {
-            replace(paths, monitor, &settings)?;
-            say!("restarted the server and agent with this binary; pods keep running");
-        }
-        Some(monitor) => {
-            monitor::launch::wait_for_running(paths, timeout)?;
-            say!("skiff is already running (process {})", monitor.pid());
-            if !monitor.has_our_program()
-                && let Some(program) = monitor.program()
-            {
-                say!(
-                    "It runs a different binary, {}: to switch, copy this binary to that path, or run {} first",
-                    program.display(),
-                    remedy!("down")
-                );
-            }
-        }
-        None => {
-            if server.is_none() {
-                monitor::prepare(paths, &settings, node)?;
-            }
-            match server.and(agent) {
-                Some(_) => start_monitor(paths, &settings)?,
-                None => start.attempt(paths, || start_monitor(paths, &settings))?,
-            }
-            say!("API server ready after {:.2} s", begin.elapsed().as_secs_f64());
-        }
-    }
-    let goes_on = agent.is_some_and(|agent| !monitor::retired::has_left(&paths.run, "agent", agent));
-    Ok((!goes_on).then_some(begun))
 }
 
 /// Returns the settings of the processes that run. A server or an agent that does not run gets those of
@@ -330,21 +318,6 @@ fn ports_are_free(settings: &Settings) -> Result<()> {
     }
 }
 
-/// Replaces a running earlier version with this program, keeping its settings.
-fn replace(paths: &Paths, monitor: Process, settings: &Settings) -> Result<()> {
-    monitor::end_outdated(&paths.run, monitor, "server");
-    start_monitor(paths, settings).with_context(|| {
-        format!(
-            "the previous server has stopped and this version failed to start; the previous command was {}",
-            remedy!("up {}", settings.arguments().join(" "))
-        )
-    })
-}
-
-fn start_monitor(paths: &Paths, settings: &Settings) -> Result<()> {
-    monitor::launch::Launch::node(paths, settings)?.wait(None)
-}
-
 #[cfg(test)]
 mod tests {
     use std::{
@@ -394,7 +367,7 @@ mod tests {
 
     #[test]
     fn only_what_was_asked_for_and_does_not_run_is_told() {
-        // An earlier release did not split its lists.
+        // A running process may have a list in one flag.
         let running = parse("--port=7443 --tls-san=a,c --drain-timeout=60000ms");
         let told = |asked: &str| parse(asked).missing_from(&running);
         assert!(told("--port=6443 --max-pods=250").is_empty());
