@@ -202,9 +202,9 @@ pub fn without_token(paths: &Paths, url: &str) -> Result<()> {
 /// is kept, unless it was displaced and the name is new.
 fn request(paths: &Paths, node: &str) -> Result<(rcgen::KeyPair, String)> {
     let starts_over = displacement(paths)?.is_some_and(|displaced| displaced.node != node);
-    let key = match NodeCredentials::load_unless_corrupt(paths)?.filter(|_| !starts_over) {
-        Some(known) => rcgen::KeyPair::from_pem(&known.key_pem)?,
-        None => rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+    let key = match NodeCredentials::load_unless_corrupt(paths)? {
+        Some(known) if !starts_over => rcgen::KeyPair::from_pem(&known.key_pem)?,
+        _ => rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
     };
     let csr = rcgen::CertificateParams::default()
         .serialize_request(&key)?

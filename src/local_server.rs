@@ -60,7 +60,11 @@ impl LocalServer {
 
     /// Returns the virtual IP with the API's port, if clients find this cluster there.
     pub fn shared_address(&self) -> Option<SocketAddr> {
-        self.virtual_address.filter(|_| !self.may_be_copy)
+        if self.may_be_copy {
+            None
+        } else {
+            self.virtual_address
+        }
     }
 
     pub fn save(&self, paths: &Paths) -> Result<()> {
@@ -79,10 +83,12 @@ impl LocalServer {
 
     /// Returns `None` unless a server with this data directory has started since the machine did.
     pub fn load(paths: &Paths) -> Option<Self> {
+        if !paths.ca_key().exists() {
+            return None;
+        }
         // The server writes the file at each start. Callers treat one that cannot be read like a server that
         // has not started.
-        let found = FORMAT.read(&paths.run.join(names::SERVER_ADDRESS)).ok()?;
-        let mut server: Self = found.filter(|_| paths.ca_key().exists())?;
+        let mut server: Self = FORMAT.read(&paths.run.join(names::SERVER_ADDRESS)).ok()??;
         if let Some(switch) = crate::topology::machine_address(paths) {
             server.url = local_url((Ipv4Addr::LOCALHOST, switch.port()).into());
             server.listening = Some(switch);

@@ -122,7 +122,10 @@ pub struct Choice {
 /// Fails if a destructive command could mean two clusters, or if the command cannot act on the cluster that
 /// its flags name.
 pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Choice> {
-    let name = selectors.effective_name().filter(|_| reach != Reach::Machine);
+    let name = match reach {
+        Reach::Machine => None,
+        _ => selectors.effective_name(),
+    };
     let base = Paths::resolve(value(&selectors.data_dir), value(&selectors.run_dir))?;
     let selected = match name {
         Some(name) => base.named(&name.value, selectors.named_run_dir())?,
@@ -138,7 +141,7 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
     };
     let agrees =
         matches!(&lead, Some(KubeconfigTarget::Local(found)) if paths::is_same(&found.data, &selected.data));
-    let elsewhere = lead.filter(|_| !agrees);
+    let elsewhere = if agrees { None } else { lead };
     let has_dirs = agrees || matches!(elsewhere, Some(KubeconfigTarget::Local(_)));
     let exists = selected.has_cluster();
 
@@ -158,7 +161,10 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
                 Reach::Either => exists,
                 _ => true,
             };
-            if let Some(lead) = elsewhere.as_ref().filter(|_| selectors.is_typed() && is_disputed) {
+            if selectors.is_typed()
+                && is_disputed
+                && let Some(lead) = &elsewhere
+            {
                 bail!(
                     "--kubeconfig leads to {}, but the other flags select {}: leave out one of them",
                     lead.describe(),
@@ -181,10 +187,10 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
         (None, Some(_)) => KubeconfigUse::Overruled,
         (None, None) => KubeconfigUse::Selected,
     };
-    let (paths, remote) = match elsewhere.filter(|_| follows) {
-        Some(KubeconfigTarget::Local(found)) => (found, None),
-        Some(KubeconfigTarget::Remote(url)) => (selected, Some(url)),
-        None => (selected, None),
+    let (paths, remote) = match elsewhere {
+        Some(KubeconfigTarget::Local(found)) if follows => (found, None),
+        Some(KubeconfigTarget::Remote(url)) if follows => (selected, Some(url)),
+        _ => (selected, None),
     };
 
     let is_base_implied = !selectors.has_own_base() && paths::is_same(paths.base(), &base.data);
@@ -301,7 +307,7 @@ impl Selectors {
     pub fn named_run_dir(&self) -> Option<PathBuf> {
         let is_own = has_source(&self.run_dir, Source::Flag)
             || (self.has_own_config && has_source(&self.run_dir, Source::File));
-        value(&self.run_dir).filter(|_| is_own)
+        if is_own { value(&self.run_dir) } else { None }
     }
 
     /// Whether the command line selects a cluster.

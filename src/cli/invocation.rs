@@ -60,7 +60,7 @@ impl Invocation {
     pub fn notice(&self) -> Option<String> {
         let is_silent = matches!(self.command, Command::Kubectl { .. })
             || crate::process::has_monitor(&self.choice.paths.run);
-        self.choice.notice().filter(|_| !is_silent)
+        if is_silent { None } else { self.choice.notice() }
     }
 
     /// Returns the start of the commands that this one advises. A monitor's child knows its cluster only by
@@ -141,15 +141,14 @@ pub(super) fn selectors(matches: &ArgMatches) -> Result<(Selectors, ConfigFile)>
     let ambient = std::env::var_os("KUBECONFIG").unwrap_or_default();
     // `skiff kubeconfig --context` names a context that does not exist yet.
     let is_merging = sourced::<bool>(matches, "merge").is_some();
+    let context = sourced(matches, "context").map(|given| given.value);
     let selectors = Selectors {
         name: sourced(matches, "cluster"),
         data_dir: directory("data_dir")?,
         run_dir: directory("run_dir")?,
         has_own_config: file.is_some_and(|file| file.source == Source::Flag),
         kubeconfig: sourced(matches, "kubeconfig").map(|given| given.value),
-        context: sourced(matches, "context")
-            .filter(|_| !is_merging)
-            .map(|given| given.value),
+        context: if is_merging { None } else { context },
         ambient: std::env::split_paths(&ambient)
             .filter(|path| !path.as_os_str().is_empty())
             .collect(),

@@ -41,9 +41,8 @@ pub fn report(mut error: clap::Error, args: &[OsString]) -> i32 {
 fn advice(error: &clap::Error, words: &[&str]) -> Option<String> {
     let (program, words) = split_selectors(words);
     let culprit = |kind| error.get(kind).map(ToString::to_string);
-    if let Some(unknown) =
-        culprit(ContextKind::InvalidSubcommand).filter(|_| error.kind() == ErrorKind::InvalidSubcommand)
-    {
+    if error.kind() == ErrorKind::InvalidSubcommand {
+        let unknown = culprit(ContextKind::InvalidSubcommand)?;
         let commands = equivalent(&words)?
             .split("; ")
             .map(|command| format!("'{program} {command}'"));
@@ -68,10 +67,11 @@ fn advice(error: &clap::Error, words: &[&str]) -> Option<String> {
             "the kind and the name are one argument\n\n  tip: use '{program} why {object}'"
         ));
     }
-    let flag = culprit(ContextKind::InvalidArg).filter(|_| error.kind() == ErrorKind::UnknownArgument)?;
-    words
-        .first()
-        .filter(|command| ["up", "with", "server", "agent", "install"].contains(command))?;
+    let takes_settings = matches!(words[..], ["up" | "with" | "server" | "agent" | "install", ..]);
+    if error.kind() != ErrorKind::UnknownArgument || !takes_settings {
+        return None;
+    }
+    let flag = culprit(ContextKind::InvalidArg)?;
     let advice = foreign::setting(flag.trim_start_matches('-'))?;
     Some(format!(
         "unexpected argument '{flag}' found\n\n  tip: {advice} ({})",

@@ -76,7 +76,9 @@ pub fn run(
     } else if args.local_server {
         let server = local.context("no server has started with this data directory and run directory")?;
         join::join_local(paths, &server.url, &name)?;
-    } else if let Some(server) = joining.join.as_ref().filter(|_| !joining.has_token()) {
+    } else if !joining.has_token()
+        && let Some(server) = &joining.join
+    {
         join::without_token(paths, server)?;
     } else if let Some(server) = &joining.join {
         // Joining writes the file, so an unreadable one must be refused first.

@@ -25,12 +25,11 @@ struct Cluster {
 impl Cluster {
     fn of(name: Option<String>, paths: &Paths) -> Self {
         let running = topology::has_processes(paths);
+        let server = if running { LocalServer::load(paths) } else { None };
         Self {
             name,
             running,
-            server: LocalServer::load(paths)
-                .filter(|_| running)
-                .map(|server| server.url),
+            server: server.map(|server| server.url),
             data_dir: paths.data.clone(),
         }
     }

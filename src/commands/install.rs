@@ -195,7 +195,9 @@ fn unit_files(
     if selectors.run_dir.is_some() {
         flags.push(units::flag("run-dir", &paths.run));
     }
-    if let Some(file) = file.path.as_ref().filter(|_| file.is_given) {
+    if file.is_given
+        && let Some(file) = &file.path
+    {
         flags.push(units::flag("config", file));
     }
     let content = file.path.as_ref().map(std::fs::read).transpose()?;

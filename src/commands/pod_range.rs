@@ -26,8 +26,10 @@ use crate::{
 };
 
 pub fn run(paths: &Paths, action: &PodRangeAction) -> Result<()> {
-    let fixed = FixedSettings::read(&paths.data)?.filter(|_| paths.ca_key().exists());
-    let fixed = fixed.context("no server has been started here; run this command on a server")?;
+    let fixed = match FixedSettings::read(&paths.data)? {
+        Some(fixed) if paths.ca_key().exists() => fixed,
+        _ => bail!("no server has been started here; run this command on a server"),
+    };
     executor::runtime()?.block_on(async {
         let client = kubeconfig::client(paths).await?;
         let namespaces = Api::<Namespace>::all(client.clone());

@@ -237,9 +237,7 @@ fn serve(
             error = member.failed() => Err(error),
         };
         // During a drill on the original's machine, the address on the interface is the original's.
-        let own_virtual_ip = args
-            .virtual_ip
-            .filter(|_| !confirmation::is_pending(&member.store()));
+        let is_drill = confirmation::is_pending(&member.store());
         if tokio::time::timeout(Duration::from_secs(10), member.stop())
             .await
             .is_err()
@@ -248,7 +246,7 @@ fn serve(
         }
         // The virtual IP is withdrawn last, because the server needs it to tell its clients that their
         // connections are closed.
-        if let Some(Err(error)) = own_virtual_ip.map(virtual_ip::withdraw) {
+        if !is_drill && let Some(Err(error)) = args.virtual_ip.map(virtual_ip::withdraw) {
             tracing::warn!(?error, "cannot remove the virtual IP; it expires by itself");
         }
         // A signal that has arrived during the restart means that the server is to stay down.

@@ -355,10 +355,10 @@ fn list_nodes(base: &Paths, name: &str, of_all: bool) -> Result<()> {
     for cluster in clusters {
         nodes.extend(cluster.nodes()?);
     }
-    match nodes.is_empty() {
-        true if of_all => eprintln!("No kind nodes for any cluster."),
-        true => eprintln!("No kind nodes found for cluster {name:?}."),
-        false => say!("{}", nodes.join("\n")),
+    match &nodes[..] {
+        [] if of_all => eprintln!("No kind nodes for any cluster."),
+        [] => eprintln!("No kind nodes found for cluster {name:?}."),
+        _ => say!("{}", nodes.join("\n")),
     }
     Ok(())
 }

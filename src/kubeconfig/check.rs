@@ -116,11 +116,11 @@ pub fn problems(paths: &Paths, url: &str) -> Result<Vec<Problem>> {
     let listening = LocalServer::load(paths).and_then(|server| server.listening);
     // The server of one of several local nodes is in a network of its own, and does not see the machine's
     // addresses.
-    let is_due = match listening.filter(|_| topology::attachment(paths).is_none()) {
-        Some(listening) => host::names_at(listening.ip(), |_| false)
+    let is_due = match listening {
+        Some(listening) if topology::attachment(paths).is_none() => host::names_at(listening.ip(), |_| false)
             .context("list this machine's names")?
             .contains(&target.host),
-        None => false,
+        _ => false,
     };
     let is_local = match target.address() {
         Some(ip) => local_addresses::has(ip).context("list this machine's addresses")?,

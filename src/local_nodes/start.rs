@@ -57,9 +57,9 @@ pub fn up(
     let mut nodes = Vec::new();
     for (id, member) in &layout.members {
         if member.is_leaving {
-            eprintln!("skiff: warning: {}", half_removed(*id))
+            eprintln!("skiff: warning: {}", half_removed(*id));
         } else {
-            nodes.push(Node::new(cluster, *id))
+            nodes.push(Node::new(cluster, *id));
         }
     }
     let started = start(cluster, &layout, state, &nodes, timeout);
@@ -223,11 +223,11 @@ impl Starter<'_> {
     }
 
     fn has_joined(&self, node: &Node) -> bool {
-        match self.is_server(node.id) {
-            true => is_member(node),
-            // Joining fails if the file cannot be read, so it is never replaced by mistake.
-            false => node.paths.node_kubeconfig().exists(),
+        if self.is_server(node.id) {
+            return is_member(node);
         }
+        // Joining fails if the file cannot be read, so it is never replaced by mistake.
+        node.paths.node_kubeconfig().exists()
     }
 
     /// Starts the node's monitor, unless one of this version runs.

@@ -160,13 +160,14 @@ fn supervise(
                 started => started?,
             }
         }
-        if let Some(agent) = agent.as_mut().filter(|_| is_serving)
-            && let Err(error) = agent.start_if_due(paths, &notify_path, &kept)
-        {
-            agent.retry_later(&error);
-        }
+        let mut children = Vec::from_iter(&server);
         // An agent that waits for its server is not due.
-        let children: Vec<_> = server.iter().chain(agent.iter().filter(|_| is_serving)).collect();
+        if is_serving && let Some(agent) = &mut agent {
+            if let Err(error) = agent.start_if_due(paths, &notify_path, &kept) {
+                agent.retry_later(&error);
+            }
+            children.push(agent);
+        }
         match wait(&signals, &notify, &children, &mut kept)? {
             WakeReason::Terminate => break,
             WakeReason::Ready => {
@@ -381,7 +382,9 @@ fn wait(
         if message.is_ready {
             woken = WakeReason::Ready;
         }
-        if let Some((name, descriptor)) = message.kept.filter(|_| kept.len() < max_stored_fds()) {
+        if let Some((name, descriptor)) = message.kept
+            && kept.len() < max_stored_fds()
+        {
             kept.insert(descriptor.as_raw_fd(), (name, descriptor));
         }
     }

@@ -69,12 +69,11 @@ pub fn receive(socket: &UnixDatagram) -> io::Result<Message> {
     let (text, descriptor) = sockets::receive(socket)?;
     let has = |wanted| text.lines().any(|line| line == wanted);
     let value = |key| text.lines().find_map(|line| line.strip_prefix(key));
-    let name = value("FDNAME=");
+    let name = value("FDNAME=").unwrap_or("stored");
+    let stored = if has("FDSTORE=1") { descriptor } else { None };
     Ok(Message {
         is_ready: has("READY=1"),
         status: value("STATUS=").map(str::to_owned),
-        kept: descriptor
-            .filter(|_| has("FDSTORE=1"))
-            .map(|descriptor| (name.unwrap_or("stored").to_owned(), descriptor)),
+        kept: stored.map(|descriptor| (name.to_owned(), descriptor)),
     })
 }

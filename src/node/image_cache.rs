@@ -35,8 +35,10 @@ pub fn from_environment() -> Result<Option<UserCache>> {
             "{DIR_VARIABLE} is {dir:?}: give an absolute path"
         );
     }
-    let dir = given.or_else(default_dir).filter(|_| limit > 0);
-    Ok(dir.map(|dir| UserCache {
+    if limit == 0 {
+        return Ok(None);
+    }
+    Ok(given.or_else(default_dir).map(|dir| UserCache {
         dir,
         limit,
         eviction_floor: 0,

@@ -236,10 +236,12 @@ impl Paths {
         if !is_base_implied {
             flags.push_str(&flag("data-dir", self.base()));
         }
+        let mut run = std::env::var_os("SKIFF_RUN_DIR");
         if let Some(name) = &self.name {
             flags.push_str(&format!(" --name {}", shell_word(name)));
+            // The variable applies only to the unnamed cluster.
+            run = None;
         }
-        let run = std::env::var_os("SKIFF_RUN_DIR").filter(|_| self.name.is_none());
         // If the default cannot be resolved, the flag is spelled out.
         let paired = Self::resolve(Some(self.data.clone()), run.map(PathBuf::from)).ok();
         if paired.is_none_or(|paired| paired.run != self.run) {

@@ -22,7 +22,8 @@ const OTHER_OPTIONS: [&str; 5] = ["data-dir", "run-dir", "config", "name", "kube
 
 /// Returns the settings of the last start. `options` and `slot` are those that `skiff up` wrote down.
 pub fn recover(paths: &Paths, options: &[String], slot: Option<Slot>) -> Result<Layer> {
-    let slot = slot.filter(|_| named::base(&paths.data).is_some());
+    let is_named = named::base(&paths.data).is_some();
+    let slot = if is_named { slot } else { None };
     let mut settings = slot.map(Slot::defaults).unwrap_or_default();
     settings.extend(parse(options, Path::new("/"))?);
     // The processes of local nodes have values that are derived from the cluster's.

@@ -155,7 +155,11 @@ impl ConfigFile {
     }
 
     fn entry(&self, key: &Key, source: Source) -> Result<Option<Entry>> {
-        let lan = self.get(LAN).filter(|_| key.name == LOCAL_ONLY);
+        let lan = if key.name == LOCAL_ONLY {
+            self.get(LAN)
+        } else {
+            None
+        };
         let Some(setting) = lan.or(self.get(&key.name)) else {
             return Ok(None);
         };

@@ -1,6 +1,6 @@
 //! The declaration of a setting: how long its value lasts, and what it needs of the machine.
 
-use std::{any::TypeId, net::IpAddr, sync::LazyLock};
+use std::{any::TypeId, sync::LazyLock};
 
 use clap::ValueHint;
 use serde::{Deserialize, Serialize};
@@ -176,12 +176,6 @@ impl Key {
     /// Whether this is a setting of a node that a server takes too.
     pub(super) fn is_shared(&self) -> bool {
         [LOCAL_ONLY, ALLOW_UPGRADES].contains(&self.name.as_str())
-    }
-
-    /// Returns the addresses that these values make skiff listen on; none for a setting of another kind.
-    pub fn addresses(&self, values: &[String]) -> impl Iterator<Item = IpAddr> {
-        let values = values.iter().filter(|_| self.needs == Need::Address);
-        values.filter_map(|value| value.trim().parse().ok())
     }
 
     /// Whether the two settings cannot both have a value.

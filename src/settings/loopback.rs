@@ -66,10 +66,10 @@ impl NodeArgs {
     /// Returns the first address of the node ports, if they listen only on loopback.
     pub fn loopback_address(&self) -> Option<IpAddr> {
         let addresses = &self.node_port_address;
-        addresses
-            .first()
-            .copied()
-            .filter(|_| addresses.iter().all(IpAddr::is_loopback))
+        if !addresses.iter().all(IpAddr::is_loopback) {
+            return None;
+        }
+        addresses.first().copied()
     }
 
     /// Returns the ports of `--host-loopback-port`.
@@ -83,7 +83,11 @@ impl NodeArgs {
         let is_ingress_on_loopback = self.ingress.config().address.is_some_and(|ip| ip.is_loopback());
         let is_off_network = self.local_only || is_api_on_loopback && is_ingress_on_loopback;
         LoopbackConfig {
-            published_at: self.loopback_address().filter(|_| is_off_network),
+            published_at: if is_off_network {
+                self.loopback_address()
+            } else {
+                None
+            },
             is_local_only: self.local_only,
             balances_localhost,
             shared_ports: self.loopback_ports(),

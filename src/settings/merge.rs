@@ -124,12 +124,11 @@ fn choose(key: &Key, given: &GivenSettings, recorded: Option<&Entry>) -> Option<
         }
         recorded.overrides.as_ref() != Some(&file.values)
     };
+    // A start of both processes gives the setting to both again.
+    let starts_both = given.has_part(Part::Server) && given.has_part(Part::Node);
     let remembered = || Entry {
         is_remembered: recorded.source != Source::Default,
-        // A start of both processes gives the setting to both again.
-        left_to: recorded
-            .left_to
-            .filter(|_| !given.has_part(Part::Server) || !given.has_part(Part::Node)),
+        left_to: if starts_both { None } else { recorded.left_to },
         ..recorded.clone()
     };
     Some(file.filter(is_file_newer).cloned().unwrap_or_else(remembered))

@@ -179,8 +179,11 @@ impl Record {
         let record = Self::survey(paths)?;
         record.check_known()?;
         if !is_running {
-            let slot = record.slots.slot.filter(|_| paths.name().is_some());
-            stored.extend(slot.into_iter().flat_map(super::slot::Slot::defaults));
+            if paths.name().is_some()
+                && let Some(slot) = record.slots.slot
+            {
+                stored.extend(slot.defaults());
+            }
             if record.settings.contains_key(LOCAL_ONLY) {
                 stored.extend(exposure::closed_by_default());
             }

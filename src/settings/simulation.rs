@@ -382,7 +382,8 @@ impl World {
         let expected = match word {
             Some(word) if word.is_choice => Some(word.effect(topic)),
             Some(_) => None,
-            None => promised.clone().filter(|_| !forgets),
+            None if forgets => None,
+            None => promised.clone(),
         };
         self.kept += usize::from(word.is_none() && expected.is_some());
         // A restored setting may be the one that a flag once put before this same file, which the model

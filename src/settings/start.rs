@@ -331,10 +331,12 @@ impl Start {
     /// something that does not exist, as after a slip in a path.
     fn after_failure(&self) -> Layer {
         let mut settings = self.chosen.clone();
-        let previous = self.previous.as_ref().filter(|_| self.recall != Recall::Nothing);
-        for (key, _) in entries(&self.chosen).filter(|(key, new)| check_available(key, new).is_err()) {
-            let old = previous.and_then(|previous| previous.get(&key.name));
-            settings.extend(old.map(|old| (key.name.clone(), old.clone())));
+        if self.recall != Recall::Nothing
+            && let Some(previous) = &self.previous
+        {
+            for (key, _) in entries(&self.chosen).filter(|(key, new)| check_available(key, new).is_err()) {
+                settings.extend(previous.get(&key.name).map(|old| (key.name.clone(), old.clone())));
+            }
         }
         settings
     }
@@ -402,12 +404,14 @@ fn check_available(key: &Key, entry: &Entry) -> Result<()> {
             Need::Log if value != "-" => Path::new(value).parent(),
             _ => None,
         };
+        if key.needs == Need::Address
+            && let Ok(address) = value.trim().parse()
+        {
+            crate::host::require_bindable(address)?;
+        }
         if let Some(path) = needed {
             path.metadata()?;
         }
-    }
-    for address in key.addresses(&entry.values) {
-        crate::host::require_bindable(address)?;
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::Ipv4Addr, path::Path};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 use skiff_node_agent::{HostRoutes, ResolvConf, lan};
@@ -201,9 +201,10 @@ impl Layout {
             .map(NodeId);
         let free =
             ids.find(|id| !self.members.contains_key(id) && !Node::new(cluster, *id).paths.data.exists());
-        let free = free.filter(|_| self.members.len() < MAX_NODES.into());
-        self.newest =
-            free.with_context(|| format!("a cluster has at most {MAX_NODES} nodes on one machine"))?;
+        self.newest = match free {
+            Some(id) if self.members.len() < MAX_NODES.into() => id,
+            _ => bail!("a cluster has at most {MAX_NODES} nodes on one machine"),
+        };
         self.members.insert(self.newest, Member::new(is_server));
         Ok(self.newest)
     }

@@ -49,7 +49,9 @@ pub fn run(choice: &Choice, args: &ImageArgs, given: &GivenSettings) -> Result<(
         ImageCommand::Import {
             source, name, from, ..
         } => {
-            if let Some(name) = name.as_ref().filter(|_| !choice.is_named_by_user()) {
+            if !choice.is_named_by_user()
+                && let Some(name) = name
+            {
                 import::check_name(paths.base(), name)?;
             }
             // The engine is started first, because it needs the user's own namespaces.
