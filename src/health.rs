@@ -8,7 +8,6 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use hyper::Request;
 use kube::Client;
 use skiff_control::members::identity::Identity;
 use skiff_health::{Health, Reason, StopImpact};
@@ -17,7 +16,7 @@ use crate::{
     earlier_releases, executor, kubeconfig, members,
     output::{self, printable, say},
     paths::Paths,
-    process,
+    process, requests,
 };
 
 /// The time for an answer, which exceeds a server's waits for its leader and for the other members.
@@ -25,8 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Fetches the health.
 pub async fn ask(client: &Client) -> Result<Health> {
-    let request = Request::get(skiff_health::PATH).body(Vec::new())?;
-    match client.request(request).await {
+    match requests::get(client, skiff_health::PATH).await {
         Err(kube::Error::Api(status)) if status.code == 404 => {
             earlier_releases::health_from_members(members::ask(client).await?)
         }

@@ -31,6 +31,7 @@ mod private_registry;
 mod process;
 mod progress;
 mod ranges;
+mod requests;
 mod server_address;
 mod server_state;
 mod server_url;

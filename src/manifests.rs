@@ -1,10 +1,9 @@
 //! Binds the manifests folder of [`skiff_manifests`] to this machine's directories and kubeconfig.
 
-use std::{path::PathBuf, time::Duration};
+use std::path::PathBuf;
 
 use prometheus_client::metrics::gauge::Gauge;
-pub use skiff_manifests::read_whole;
-use skiff_manifests::{INVENTORY_FILE, REPORT_FILE, StateFiles};
+use skiff_manifests::{INVENTORY_FILE, REPORT_FILE, Report, StateFiles};
 
 use crate::{kubeconfig, output, paths::Paths};
 
@@ -27,19 +26,12 @@ pub async fn apply(paths: Paths, dir: PathBuf, error_count: Gauge) {
     skiff_manifests::apply::run(config, || kubeconfig::client(&paths)).await;
 }
 
-/// The methods of [`skiff_manifests::Report`] for the report in the run directory.
-pub struct Report;
+/// Returns the server's latest report, if there is one.
+pub fn report(paths: &Paths) -> Option<Report> {
+    Report::load(&state_files(paths).report)
+}
 
-impl Report {
-    pub fn load(paths: &Paths) -> Option<skiff_manifests::Report> {
-        skiff_manifests::Report::load(&state_files(paths).report)
-    }
-
-    pub fn wait(paths: &Paths, timeout: Duration) -> Option<skiff_manifests::Report> {
-        skiff_manifests::Report::wait(&state_files(paths).report, timeout)
-    }
-
-    pub fn clear(paths: &Paths) {
-        skiff_manifests::Report::clear(&state_files(paths).report);
-    }
+/// Returns the errors in the server's latest report.
+pub fn errors(paths: &Paths) -> Vec<String> {
+    report(paths).map_or_default(|report| report.errors)
 }

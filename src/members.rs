@@ -16,11 +16,12 @@ use crate::{
     join::{pin, post},
     kubeconfig,
     paths::Paths,
+    requests,
     server_url::authority,
     settings::{FixedSettings, ServerArgs},
 };
 
-pub const PATH: &str = skiff_control::members::MEMBERS_PATH;
+const PATH: &str = skiff_control::members::MEMBERS_PATH;
 
 /// Registers this server through an existing member, and saves the response. Can be retried after a kill at
 /// any point, because the cluster identifies this server by its key. The cluster's keys are renamed into
@@ -81,8 +82,7 @@ pub fn join(
 
 /// Fetches the status of the members, which is in the response's `members` field.
 pub async fn ask(client: &Client) -> Result<Value> {
-    let request = Request::get(PATH).body(Vec::new())?;
-    client.request(request).await.context("list the members")
+    requests::get(client, PATH).await.context("list the members")
 }
 
 /// Removes a member of this machine's cluster, and says so.
@@ -92,19 +92,19 @@ pub fn remove(paths: &Paths, id: u64) -> Result<()> {
 
 /// Removes a member, and says so.
 pub async fn remove_through(client: &Client, id: u64) -> Result<()> {
-    send_through(client, Request::delete(format!("{PATH}/{id}")).body(Vec::new())?).await?;
+    send(client, Request::delete(format!("{PATH}/{id}")).body(Vec::new())?).await?;
     crate::output::say!("removed member {id}");
     Ok(())
 }
 
-/// Sends a request as the administrator of this machine's cluster.
-pub fn send(paths: &Paths, request: Request<Vec<u8>>) -> Result<Value> {
-    executor::local_runtime()?
-        .block_on(async { send_through(&kubeconfig::client(paths).await?, request).await })
+/// Posts to a path below [`PATH`], as the administrator of this machine's cluster.
+pub fn request(paths: &Paths, operation: &str, body: &Value) -> Result<Value> {
+    let request = Request::post(format!("{PATH}/{operation}")).body(serde_json::to_vec(body)?)?;
+    executor::local_runtime()?.block_on(async { send(&kubeconfig::client(paths).await?, request).await })
 }
 
 /// Sends a request. An error of the API is reduced to its message.
-async fn send_through(client: &Client, request: Request<Vec<u8>>) -> Result<Value> {
+async fn send(client: &Client, request: Request<Vec<u8>>) -> Result<Value> {
     client.request(request).await.map_err(|error| match error {
         kube::Error::Api(answer) => {
             crate::output::note_program(&answer.message);

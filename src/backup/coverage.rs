@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result};
 use jiff::Timestamp;
 use serde_json::Value;
 use skiff_control::snapshot;
+use skiff_formats::json::text;
 use skiff_protocol::{
     names::local_volume::{CREATED, NODE_LABEL},
     volume::{Status, Task, json_awaits_confirmation},
@@ -37,15 +38,14 @@ impl Coverage {
     /// Judges a PersistentVolume. Returns `None` for one of another provisioner, and for one whose files are
     /// about to be deleted with their claim. A cluster that `awaits_confirmation` takes no volume backups.
     pub fn of(volume: &Value, awaits_confirmation: bool, now: Timestamp) -> Option<Self> {
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let metadata = &volume["metadata"];
         let spec = &volume["spec"];
         let is_released = volume["status"]["phase"] == "Released";
         if !is_local(volume) || (is_released && spec["persistentVolumeReclaimPolicy"] == "Delete") {
             return None;
         }
-        let name = text(&metadata["name"]);
-        let node = text(&metadata["labels"][NODE_LABEL]);
+        let name = text(metadata, "name").to_owned();
+        let node = text(&metadata["labels"][NODE_LABEL], "").to_owned();
         let reference = &spec["claimRef"];
         let claim = match reference["namespace"].as_str().zip(reference["name"].as_str()) {
             Some((namespace, claim)) if !is_released => format!("{namespace}/{claim}"),

@@ -8,6 +8,7 @@ use clap::{Arg, Command, CommandFactory as _};
 use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate, Shell, env::Shells};
 use kube::Client;
 use serde_json::Value;
+use skiff_formats::json;
 
 use super::{
     Cli,
@@ -18,7 +19,7 @@ use crate::{
     commands::{image, inspect::Access},
     executor, output,
     paths::named,
-    topology,
+    requests, topology,
 };
 
 /// The variable by which a script asks for completions. Its value names the shell.
@@ -149,18 +150,12 @@ impl Line {
                 self.ask(async |client, _| names_at(client, "/api/v1/namespaces").await)
             }
             (Names::Images, _) => self.ask(async |client, _| {
-                Ok(image::remote::list(client)
-                    .await?
-                    .into_iter()
-                    .flat_map(|image| image.names)
-                    .collect())
+                let images = image::remote::list(client).await?;
+                Ok(images.into_iter().flat_map(|image| image.names).collect())
             }),
             (Names::Claims, _) => self.ask(async |client, namespace| {
-                names_at(
-                    client,
-                    &format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims"),
-                )
-                .await
+                let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims");
+                names_at(client, &path).await
             }),
             (Names::Objects, None) => Ok(KINDS.map(|(short, ..)| format!("{short}/")).into()),
             (Names::Objects, Some((short, api, plural))) => self.ask(async |client, namespace| {
@@ -174,11 +169,9 @@ impl Line {
     fn ask(&self, read: impl AsyncFnOnce(&Client, &str) -> Result<Vec<String>>) -> Result<Vec<String>> {
         let asked = async {
             let servers = Access::open(&self.choice, None).await?.servers;
-            let namespace = self
-                .namespace
-                .clone()
-                .unwrap_or(servers.config.default_namespace.clone());
-            read(&servers.connect().await?.client(), &namespace).await
+            let default = &servers.config.default_namespace;
+            let namespace = self.namespace.as_ref().unwrap_or(default);
+            read(&servers.connect().await?.client(), namespace).await
         };
         executor::local_runtime()?.block_on(async { tokio::time::timeout(TIMEOUT, asked).await })?
     }
@@ -186,11 +179,7 @@ impl Line {
 
 /// Returns the first names of a collection.
 async fn names_at(client: &Client, path: &str) -> Result<Vec<String>> {
-    let list: Value = client
-        .request(http::Request::get(format!("{path}?limit=500")).body(Vec::new())?)
-        .await?;
-    let items = list["items"].as_array().into_iter().flatten();
-    Ok(items
-        .filter_map(|item| Some(item["metadata"]["name"].as_str()?.to_owned()))
-        .collect())
+    let list: Value = requests::get(client, &format!("{path}?limit=500")).await?;
+    let name = |item: &Value| Some(item["metadata"]["name"].as_str()?.to_owned());
+    Ok(json::list(&list, "items").iter().filter_map(name).collect())
 }

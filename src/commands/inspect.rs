@@ -47,12 +47,8 @@ impl Access {
     /// the address follows.
     pub fn title(&self) -> String {
         let name = self.local.as_ref().and_then(Paths::name).unwrap_or(&self.context);
-        let address = self
-            .servers
-            .config
-            .cluster_url
-            .authority()
-            .map_or("", |authority| authority.as_str());
+        let authority = self.servers.config.cluster_url.authority();
+        let address = authority.map_or("", |authority| authority.as_str());
         format!("{name} · {address}")
     }
 
@@ -67,12 +63,7 @@ impl Access {
 pub fn cache(client: Client, local: Option<Paths>) -> Cache {
     let mut cache = Cache::new(Api::new(client));
     if let Some(paths) = local {
-        let read = move || {
-            manifests::Report::load(&paths)
-                .map(|report| report.errors)
-                .unwrap_or_default()
-        };
-        cache.manifest_errors = Some(Arc::new(read));
+        cache.manifest_errors = Some(Arc::new(move || manifests::errors(&paths)));
     }
     cache
 }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use k8s_openapi::api::core::v1::Node;
-use kube::{Api, ResourceExt as _, api::ListParams};
+use kube::ResourceExt as _;
 use skiff_control::members::identity::Identity;
 use skiff_protocol::names::{node::CONTROL_PLANE, pki::NODE_KEY};
 
-use crate::{executor, join::NodeCredentials, kubeconfig, paths::Paths, topology::Layout};
+use crate::{executor, join::NodeCredentials, kubeconfig, paths::Paths, requests, topology::Layout};
 
 const NODES_PREFIX: &str = "/registry/core/nodes/";
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,9 +33,9 @@ fn nodes(paths: &Paths) -> Result<Vec<Node>> {
         return nodes.collect();
     }
     executor::runtime()?.block_on(async {
-        let api = Api::<Node>::all(kubeconfig::client(paths).await?);
-        let listed = tokio::time::timeout(LIST_TIMEOUT, api.list(&ListParams::default())).await;
-        Ok(listed.context("list the nodes")?.context("list the nodes")?.items)
+        let client = kubeconfig::client(paths).await?;
+        let listed = tokio::time::timeout(LIST_TIMEOUT, requests::list(&client)).await;
+        listed.context("list the nodes")?
     })
 }
 

@@ -2,8 +2,8 @@
 //! keys.
 
 use anyhow::Result;
-use hyper::Request;
 use serde_json::{Value, json};
+use skiff_formats::json::{flag, list as items, text};
 use skiff_support::remedy;
 
 use super::administration::connect;
@@ -11,48 +11,33 @@ use crate::{
     args::{Format, FormatArgs},
     choice::Choice,
     executor,
-    members::{PATH, ask, remove_through, send},
+    members::{ask, remove_through, request},
+    output::say,
     paths::Paths,
 };
 
 /// Prints a line per member.
 pub fn print(members: &Value) {
-    crate::output::say!(
-        "{:<4} {:<20} {:<24} {:<10} {:<32} VERSION",
-        "ID",
-        "NAME",
-        "ADDRESS",
-        "ROLE",
-        "STATE"
-    );
-    for member in members.as_array().into_iter().flatten() {
-        let text = |field: &str| member[field].as_str().unwrap_or_default().to_owned();
-        let mut state = vec![
-            if member["alive"] == true {
-                "online"
-            } else {
-                "unreachable"
-            }
-            .to_owned(),
-        ];
-        if member["leader"] == true {
+    let print_row = |[id, name, address, role, state, version]: [&str; 6]| {
+        say!("{id:<4} {name:<20} {address:<24} {role:<10} {state:<32} {version}");
+    };
+    print_row(["ID", "NAME", "ADDRESS", "ROLE", "STATE", "VERSION"]);
+    for member in items(members, "") {
+        let is_alive = flag(member, "alive");
+        let mut state = vec![if is_alive { "online" } else { "unreachable" }.to_owned()];
+        if flag(member, "leader") {
             state.push("leader".into());
         }
         if let Some(lag) = member["lag"].as_u64().filter(|lag| *lag > 0) {
             state.push(format!("{lag} entries behind"));
         }
-        if member["removing"] == true {
+        if flag(member, "removing") {
             state.push("being removed".into());
         }
-        crate::output::say!(
-            "{:<4} {:<20} {:<24} {:<10} {:<32} {}",
-            member["id"].to_string(),
-            text("name"),
-            text("address"),
-            text("role"),
-            state.join(", "),
-            text("version")
-        );
+        let id = member["id"].to_string();
+        let [name, address, role, version] =
+            ["name", "address", "role", "version"].map(|field| text(member, field));
+        print_row([&id, name, address, role, &state.join(", "), version]);
     }
 }
 
@@ -60,7 +45,7 @@ pub fn print(members: &Value) {
 pub fn list(choice: &Choice, args: &FormatArgs) -> Result<()> {
     let answer = executor::runtime()?.block_on(async { ask(&connect(choice).await?.client()).await })?;
     match args.output {
-        Some(Format::Json) => crate::output::say!("{:#}", answer["members"]),
+        Some(Format::Json) => say!("{:#}", answer["members"]),
         None => print(&answer["members"]),
     }
     Ok(())
@@ -73,25 +58,22 @@ pub fn remove(choice: &Choice, id: u64) -> Result<()> {
 
 /// `skiff server revoke-node`.
 pub fn revoke_node(paths: &Paths, node: &str) -> Result<()> {
-    let body = serde_json::to_vec(&json!({ "node": node }))?;
-    send(paths, Request::post(format!("{PATH}/revoke")).body(body)?)?;
-    crate::output::say!("revoked the certificate of node {node}");
+    request(paths, "revoke", &json!({ "node": node }))?;
+    say!("revoked the certificate of node {node}");
     Ok(())
 }
 
 /// `skiff server rotate-secrets-key`.
 pub fn rotate_secrets_key(paths: &Paths) -> Result<()> {
-    let request = Request::post(format!("{PATH}/rotate-secrets-key")).body(Vec::new())?;
-    let answer = send(paths, request)?;
-    crate::output::say!("re-encrypted {} Secrets with a new key", answer["secrets"]);
+    let answer = request(paths, "rotate-secrets-key", &Value::Null)?;
+    say!("re-encrypted {} Secrets with a new key", answer["secrets"]);
     Ok(())
 }
 
 /// `skiff server rotate-keys`.
 pub fn rotate_keys(paths: &Paths) -> Result<()> {
-    let body = serde_json::to_vec(&Value::Null)?;
-    send(paths, Request::post(format!("{PATH}/rotate-keys")).body(body)?)?;
-    crate::output::say!(
+    request(paths, "rotate-keys", &Value::Null)?;
+    say!(
         "the cluster has new keys; the previous ones stay valid until {}.\nBefore that, replace every copy of the kubeconfig ({}) and of the \
          join tokens ({})",
         remedy!("server rotate-keys --finish"),
@@ -103,9 +85,7 @@ pub fn rotate_keys(paths: &Paths) -> Result<()> {
 
 /// `skiff server rotate-keys --finish`.
 pub fn finish_key_rotation(paths: &Paths, force: bool) -> Result<()> {
-    let body = serde_json::to_vec(&json!({ "force": force }))?;
-    let request = Request::post(format!("{PATH}/rotate-keys/finish"));
-    send(paths, request.body(body)?)?;
-    crate::output::say!("key rotation finished; the previous keys are no longer valid");
+    request(paths, "rotate-keys/finish", &json!({ "force": force }))?;
+    say!("key rotation finished; the previous keys are no longer valid");
     Ok(())
 }

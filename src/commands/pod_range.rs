@@ -10,7 +10,7 @@ use k8s_openapi::api::{
 };
 use kube::{
     Api, ResourceExt as _,
-    api::{ListParams, Patch, PatchParams},
+    api::{Patch, PatchParams},
 };
 use serde_json::{Value, json};
 use skiff_control::pod_ranges::{self, ANNOTATION, DEFAULT_MASK, NAMESPACE, PodRange};
@@ -22,6 +22,7 @@ use crate::{
     executor, kubeconfig,
     output::{self, say},
     paths::Paths,
+    requests,
     settings::FixedSettings,
 };
 
@@ -34,10 +35,7 @@ pub fn run(paths: &Paths, action: &PodRangeAction) -> Result<()> {
         let client = kubeconfig::client(paths).await?;
         let namespaces = Api::<Namespace>::all(client.clone());
         let namespace = namespaces.get(NAMESPACE).await.context("read the pod ranges")?;
-        let nodes = Api::<Node>::all(client.clone())
-            .list(&ListParams::default())
-            .await;
-        let nodes = nodes.context("list the nodes")?.items;
+        let nodes = requests::list::<Node>(&client).await?;
         let mut all = vec![PodRange::new(&fixed.cluster_cidr.to_string(), DEFAULT_MASK)?];
         all.extend(pod_ranges::added(&namespace)?);
         let done = match action {
@@ -55,8 +53,7 @@ pub fn run(paths: &Paths, action: &PodRangeAction) -> Result<()> {
                     return Ok(());
                 }
                 range.check_beside(&all)?;
-                let added = Api::<ServiceCIDR>::all(client).list(&ListParams::default()).await;
-                let added = added.context("list the ServiceCIDRs")?.items;
+                let added = requests::list::<ServiceCIDR>(&client).await?;
                 check_surroundings(&range, &fixed, &added, &nodes)?;
                 all.push(range);
                 format!("added {range}, with room for {} nodes", range.capacity())

@@ -218,7 +218,7 @@ fn serve(
         backups.start(&member, pki)?;
         publish_pending_confirmation(&member, addresses);
         member.serve_virtual_ip(args.virtual_ip, virtual_ip::announce);
-        manifests::Report::clear(paths);
+        skiff_manifests::Report::clear(&manifests::state_files(paths).report);
         if let Some(dir) = &args.manifests {
             let errors = Gauge::default();
             member.registry().register_metrics(|all| {

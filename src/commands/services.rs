@@ -6,15 +6,16 @@ use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Node;
-use kube::{Api, Client, api::ListParams};
+use kube::Client;
 use serde::Deserialize;
+use skiff_objects::Conditions as _;
 
 use crate::{
     args::ServicesArgs,
     choice::Choice,
     executor,
-    node::readiness,
     output::{aligned, amount, say},
+    requests,
 };
 
 /// One node's statistics.
@@ -83,28 +84,18 @@ pub fn run(choice: &Choice, args: &ServicesArgs) -> Result<()> {
 
 /// Fetches the ports of all nodes and sums them.
 async fn all(client: &Client) -> Result<BTreeMap<Key, Port>> {
-    let nodes = Api::<Node>::all(client.clone())
-        .list(&ListParams::default())
-        .await;
-    let nodes = nodes.context("list nodes")?.items;
+    let nodes = requests::list::<Node>(client).await?;
     let mut sums: BTreeMap<Key, Port> = BTreeMap::new();
     let mut asked = 0;
-    for node in nodes.iter().filter(|node| readiness::node_is_ready(node, None)) {
+    for node in nodes.iter().filter(|node| node.is_ready()) {
         let name = node.metadata.name.as_deref().unwrap_or_default();
-        let request = http::Request::get(format!("/api/v1/nodes/{name}/proxy/services")).body(Vec::new())?;
-        let report: Report = client
-            .request(request)
+        let report: Report = requests::get(client, &format!("/api/v1/nodes/{name}/proxy/services"))
             .await
             .with_context(|| format!("query node {name}"))?;
         asked += 1;
         for port in report.ports {
             let key = (port.service.clone(), port.port, port.protocol.clone());
-            match sums.get_mut(&key) {
-                Some(sum) => sum.add(port),
-                None => {
-                    sums.insert(key, port);
-                }
-            }
+            sums.entry(key).and_modify(|sum| sum.add(&port)).or_insert(port);
         }
     }
     ensure!(asked > 0, "no node is ready");
@@ -113,29 +104,26 @@ async fn all(client: &Client) -> Result<BTreeMap<Key, Port>> {
 
 impl Port {
     /// Adds another node's counts.
-    fn add(&mut self, other: Self) {
+    fn add(&mut self, other: &Self) {
         self.connections += other.connections;
         self.in_flight += other.in_flight;
         self.failures += other.failures;
         self.retries += other.retries;
         self.received += other.received;
-        self.sleep = self.sleep.take().or(other.sleep);
+        self.sleep = self.sleep.take().or(other.sleep.clone());
         self.sent += other.sent;
         self.connect_p50 = self.connect_p50.max(other.connect_p50);
         self.connect_p99 = self.connect_p99.max(other.connect_p99);
-        for backend in other.backends {
-            match self
-                .backends
-                .iter_mut()
-                .find(|known| known.address == backend.address)
-            {
+        for backend in &other.backends {
+            let mut all = self.backends.iter_mut();
+            match all.find(|known| known.address == backend.address) {
                 Some(known) => {
                     known.connections += backend.connections;
                     known.in_flight += backend.in_flight;
                     known.failures += backend.failures;
                     known.failing |= backend.failing;
                 }
-                None => self.backends.push(backend),
+                None => self.backends.push(backend.clone()),
             }
         }
     }
@@ -256,7 +244,7 @@ mod tests {
             backends: vec![backend("10.1.0.1:80", 3), backend("10.1.0.2:80", 2)],
             ..sum.clone()
         };
-        sum.add(other);
+        sum.add(&other);
         let rows = [
             header(false),
             row(&sum, Some(2.0)),

@@ -4,9 +4,12 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::{Api, api::ListParams};
+use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use skiff_formats::json::list;
+use skiff_objects::Conditions as _;
+use skiff_protocol::names::ingress::LISTENERS;
 use skiff_support::remedy;
 
 use crate::{
@@ -18,11 +21,10 @@ use crate::{
         volume,
     },
     executor, kubeconfig, members,
-    node::readiness::node_is_ready,
     output::{printable, say},
     paths::Paths,
     process::{self, ALL_ROLES, ROLES},
-    systemd, topology,
+    requests, systemd, topology,
 };
 
 /// The most claims that a line of text names.
@@ -98,13 +100,8 @@ struct IngressListeners {
 impl IngressListeners {
     /// Reads the annotation, and replaces a wildcard address with the one that the node publishes.
     fn of(node: &Node) -> Option<Self> {
-        let json = node
-            .metadata
-            .annotations
-            .as_ref()?
-            .get(skiff_protocol::names::ingress::LISTENERS)?;
         // The addresses are only shown, so an annotation that does not parse is left out.
-        let mut listeners: Self = serde_json::from_str(json).ok()?;
+        let mut listeners: Self = serde_json::from_str(node.annotations().get(LISTENERS)?).ok()?;
         let listed = node
             .status
             .iter()
@@ -177,11 +174,7 @@ fn report_machine(paths: &Paths, is_text: bool) -> Result<Machine> {
         services: services(paths),
         server: has_server.then(|| ServerStatus::load(paths)),
     };
-    let Machine {
-        processes,
-        services,
-        server,
-    } = &machine;
+    let (processes, services) = (&machine.processes, &machine.services);
     if is_text {
         if topology::Layout::exists(&paths.data) {
             print_processes(processes, &[process::SWITCH]);
@@ -192,7 +185,7 @@ fn report_machine(paths: &Paths, is_text: bool) -> Result<Machine> {
         for service in services {
             say!("service  {}, {}", service.unit, service.state);
         }
-        if let Some(server) = server {
+        if let Some(server) = &machine.server {
             print_server(server);
         }
         if machine.has_agent() {
@@ -315,9 +308,7 @@ async fn ask(choice: &Choice, server: &mut Option<ServerStatus>) -> Result<Clust
             status => *server = Some(status?),
         }
     }
-    let nodes = Api::<Node>::all(client.clone())
-        .list(&ListParams::default())
-        .await?;
+    let nodes = requests::list::<Node>(&client).await?;
     // The rest of the status is shown after any failure of this request.
     let mut images_at_risk = super::image::remote::list(&client).await.unwrap_or_default();
     images_at_risk.retain(|image| image.is_at_risk);
@@ -329,9 +320,9 @@ async fn ask(choice: &Choice, server: &mut Option<ServerStatus>) -> Result<Clust
     let unprotected_claims = unprotected_claims(&client, awaits_confirmation)
         .await
         .context("list the volumes")?;
-    let pods = Api::<Pod>::all(client).list(&ListParams::default()).await?.items;
+    let pods = requests::list::<Pod>(&client).await?;
 
-    let mut virtual_ips = members["virtualIPs"].as_array().cloned().unwrap_or_default();
+    let mut virtual_ips = list(&members, "virtualIPs").to_vec();
     if virtual_ips.is_empty() {
         let configured = server.as_ref().and_then(|server| server.virtual_ip);
         virtual_ips.extend(configured.map(|address| json!({"address": address, "member": null})));
@@ -347,18 +338,17 @@ async fn ask(choice: &Choice, server: &mut Option<ServerStatus>) -> Result<Clust
         volumes,
         unprotected_claims,
         awaits_confirmation,
-        nodes: nodes.items.into_iter().map(NodeState::of).collect(),
+        nodes: nodes.into_iter().map(NodeState::of).collect(),
         pods: PodCount {
             all: pods.len(),
-            ready: pods.iter().filter(|pod| pod_is_ready(pod)).count(),
+            ready: pods.iter().filter(|pod| pod.is_ready()).count(),
         },
     })
 }
 
 async fn unprotected_claims(client: &kube::Client, awaits_confirmation: bool) -> Result<Vec<String>> {
-    let request = http::Request::get("/api/v1/persistentvolumes").body(Vec::new())?;
-    let list: Value = client.request(request).await?;
-    let volumes = list["items"].as_array().into_iter().flatten();
+    let listed: Value = requests::get(client, "/api/v1/persistentvolumes").await?;
+    let volumes = list(&listed, "items").iter();
     let now = jiff::Timestamp::now();
     let coverage = volumes.filter_map(|volume| Coverage::of(volume, awaits_confirmation, now));
     let unprotected = coverage.filter(Coverage::is_unprotected);
@@ -369,7 +359,7 @@ async fn unprotected_claims(client: &kube::Client, awaits_confirmation: bool) ->
 
 impl NodeState {
     fn of(node: Node) -> Self {
-        let ready = node_is_ready(&node, None);
+        let ready = node.is_ready();
         let ingress = IngressListeners::of(&node);
         let conditions = node.status.and_then(|status| status.conditions);
         let mut holding = BTreeMap::new();
@@ -398,17 +388,15 @@ impl NodeState {
 
 fn print_processes(processes: &[ProcessStatus], roles: &[&str]) {
     for &role in roles {
-        let mut is_there = false;
+        if processes.iter().all(|process| process.role != role) {
+            say!("{role:8} not running");
+        }
         for process in processes.iter().filter(|process| process.role == role) {
-            is_there = true;
             let memory = process.memory_bytes.map_or_else(
                 || "memory unknown".into(),
                 |bytes| format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
             );
             say!("{role:8} running, process {}, {memory}", process.pid);
-        }
-        if !is_there {
-            say!("{role:8} not running");
         }
     }
 }
@@ -512,11 +500,6 @@ fn print_unprotected(claims: &[String]) {
         "         save their files with {}, or schedule volume backups (docs/guides/backup.md)",
         remedy!("backup FILE")
     );
-}
-
-fn pod_is_ready(pod: &Pod) -> bool {
-    let mut conditions = pod.status.iter().flat_map(|s| s.conditions.iter().flatten());
-    conditions.any(|c| c.type_ == "Ready" && c.status == "True")
 }
 
 /// Proportional set size of a process, in bytes. Source: proc(5), smaps_rollup.

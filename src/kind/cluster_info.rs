@@ -3,16 +3,16 @@
 
 use anyhow::{Context as _, Result};
 use futures::future::try_join_all;
-use http::{Request, header};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::{kubeconfig, local_nodes::objects, paths::Paths, topology};
+use crate::{kubeconfig, local_nodes::objects, paths::Paths, requests::apply, topology};
 
 const NAME: &str = "cluster-info";
 const NAMESPACE: &str = "kube-public";
 /// The name of kubeadm's Role and RoleBinding, which let anyone read the ConfigMap.
 const READER: &str = "kubeadm:bootstrap-signer-clusterinfo";
 const RBAC: &str = "rbac.authorization.k8s.io";
+const QUERY: &str = "fieldManager=kubeadm&force=true";
 
 /// Applies the ConfigMap and its permissions. The requests go at once, so that they share log writes.
 pub fn publish(cluster: &Paths) -> Result<()> {
@@ -23,29 +23,16 @@ pub fn publish(cluster: &Paths) -> Result<()> {
     let binding = json!({"apiVersion": format!("{RBAC}/v1"), "kind": "RoleBinding",
         "roleRef": {"apiGroup": RBAC, "kind": "Role", "name": READER},
         "subjects": [{"apiGroup": RBAC, "kind": "User", "name": "system:anonymous"}]});
-    let rbac = format!("/apis/{RBAC}/v1");
+    let maps = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
+    let roles = format!("/apis/{RBAC}/v1/namespaces/{NAMESPACE}/roles");
+    let bindings = format!("/apis/{RBAC}/v1/namespaces/{NAMESPACE}/rolebindings");
     objects::with_client(cluster, async |client| {
         let applies = [
-            apply(client, "/api/v1", "configmaps", NAME, map.clone()),
-            apply(client, &rbac, "roles", READER, role.clone()),
-            apply(client, &rbac, "rolebindings", READER, binding.clone()),
+            apply(client, &maps, NAME, QUERY, map.clone()),
+            apply(client, &roles, READER, QUERY, role.clone()),
+            apply(client, &bindings, READER, QUERY, binding.clone()),
         ];
         try_join_all(applies).await.map(drop)
     })
     .with_context(|| format!("create the ConfigMap {NAMESPACE}/{NAME}"))
-}
-
-async fn apply(
-    client: &kube::Client,
-    api: &str,
-    resource: &str,
-    name: &str,
-    mut object: Value,
-) -> Result<()> {
-    object["metadata"] = json!({"name": name});
-    let path = format!("{api}/namespaces/{NAMESPACE}/{resource}/{name}?fieldManager=kubeadm&force=true");
-    let request = Request::patch(path).header(header::CONTENT_TYPE, "application/apply-patch+yaml");
-    let request = request.body(serde_json::to_vec(&object)?)?;
-    client.request_text(request).await?;
-    Ok(())
 }

@@ -5,10 +5,11 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use serde_json::Value;
+use skiff_formats::json::list as items;
 
 use super::{
     USER,
-    merge::{items, parse, render},
+    merge::{parse, render},
 };
 
 const LISTS: [&str; 3] = ["clusters", "users", "contexts"];
@@ -22,7 +23,7 @@ fn is_own(config: &Value, list: &str, entry: &Value) -> bool {
     };
     match list {
         "users" => entry["name"] == USER,
-        _ => items(config, "contexts").any(is_own_context),
+        _ => items(config, "contexts").iter().any(is_own_context),
     }
 }
 
@@ -32,6 +33,7 @@ pub fn without(stored: String) -> Result<String> {
     let mut own = all.clone();
     for list in LISTS {
         own[list] = items(&all, list)
+            .iter()
             .filter(|entry| is_own(&all, list, entry))
             .cloned()
             .collect();
@@ -39,7 +41,10 @@ pub fn without(stored: String) -> Result<String> {
     if own == all || own["contexts"][0].is_null() {
         return Ok(stored);
     }
-    if items(&own, "contexts").all(|context| context["name"] != all["current-context"]) {
+    if items(&own, "contexts")
+        .iter()
+        .all(|context| context["name"] != all["current-context"])
+    {
         own["current-context"] = own["contexts"][0]["name"].clone();
     }
     render(&own)
@@ -54,7 +59,7 @@ pub fn with(new: &str, file: &Path) -> Result<String> {
     let generated = parse(new)?;
     let mut merged = generated.clone();
     for list in LISTS {
-        let mut kept = Vec::from_iter(items(&generated, list).cloned());
+        let mut kept = items(&generated, list).to_vec();
         for entry in items(&stored, list) {
             let same = kept.iter_mut().find(|known| known["name"] == entry["name"]);
             match (same, entry["context"].get("namespace")) {
@@ -68,7 +73,7 @@ pub fn with(new: &str, file: &Path) -> Result<String> {
     let is_selected = |context: &Value| {
         context["name"] == stored["current-context"] && !is_own(&stored, "contexts", context)
     };
-    if items(&stored, "contexts").any(is_selected) {
+    if items(&stored, "contexts").iter().any(is_selected) {
         merged["current-context"] = stored["current-context"].clone();
     }
     if merged == generated {

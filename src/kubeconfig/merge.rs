@@ -13,6 +13,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::{Value, json};
+use skiff_formats::json::list as items;
 
 use super::{
     edit::{join, lines, put_item},
@@ -186,12 +187,7 @@ pub(super) fn parse(text: &str) -> Result<Value> {
 }
 
 pub(super) fn find<'a>(config: &'a Value, list: &str, name: &Value) -> Option<&'a Value> {
-    items(config, list).find(|entry| entry["name"] == *name)
-}
-
-/// Returns the items of a list of a kubeconfig. A missing list has none.
-pub(super) fn items<'a>(config: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
-    config[list].as_array().into_iter().flatten()
+    items(config, list).iter().find(|entry| entry["name"] == *name)
 }
 
 /// Returns the name of the user that was merged with the cluster `name` of `config`.

@@ -15,13 +15,13 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
-use skiff_formats::text_file;
+use skiff_formats::{json::list as items, text_file};
 use skiff_support::{atomic_file::directory_of, temporary};
 
 use super::{
     edit,
     lock::Lock,
-    merge::{MAX_BYTES, OWNER, find, items, owner, parse, user_files, user_name},
+    merge::{MAX_BYTES, OWNER, find, owner, parse, user_files, user_name},
 };
 use crate::{
     output::{self, say},
@@ -157,6 +157,7 @@ fn merged_clusters<'a>(config: &'a Value, data: &Path) -> Vec<&'a str> {
             || real.is_some() && Path::new(dir).canonicalize().ok() == real
     };
     items(config, "clusters")
+        .iter()
         .filter(|cluster| {
             let dir = owner(cluster).and_then(|owner| owner["extension"]["data-dir"].as_str());
             dir.is_some_and(is_ours)
@@ -188,6 +189,7 @@ fn dependent_context(name: &str, config: &Value, all: &[&Value], data: &Path) ->
             })
         };
         let found = items(file, "contexts")
+            .iter()
             .filter(is_dependent)
             .find(|context| !is_merged_context(file, context, data))?;
         Some(found["name"].to_string())

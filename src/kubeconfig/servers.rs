@@ -20,7 +20,7 @@ use sha2::{Digest as _, Sha256};
 use skiff_control::pki;
 
 use super::{Failover, USER, merge};
-use crate::{host, output, paths, server_url};
+use crate::{host, output, paths, requests, server_url};
 
 /// The extension of a cluster entry that has the `urls` of all servers, and the `server` that the entry had.
 const EXTENSION: &str = "skiff.dev/servers";
@@ -138,8 +138,7 @@ fn read_cache(path: &Path) -> Result<Option<Vec<String>>> {
 }
 
 async fn remember_members(client: &kube::Client, cache: &Path) -> Result<()> {
-    let request = http::Request::get(skiff_control::members::MEMBERS_PATH).body(Vec::new())?;
-    let answer: Value = client.request(request).await?;
+    let answer: Value = requests::get(client, skiff_control::members::MEMBERS_PATH).await?;
     let members = answer["members"].as_array().filter(|all| !all.is_empty());
     let staying = members
         .context("no members")?

@@ -15,6 +15,7 @@ use kube::{
     runtime::wait::await_condition,
 };
 use serde_json::json;
+use skiff_objects::PodFacts as _;
 use skiff_protocol::placement;
 
 use crate::{executor, kubeconfig, paths::Paths};
@@ -112,9 +113,8 @@ async fn delete_pods(client: &Client, node: &str, is_due: fn(&Pod) -> bool) -> R
         // The UID guards against deleting a replacement of the same name on another node.
         let name = pod.name_any();
         let uid = pod.uid();
-        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
         // A Job keeps its finalizer on a pod until the pod has ended, which no agent will report.
-        if !pod.finalizers().is_empty() && !matches!(phase, Some("Succeeded" | "Failed")) {
+        if !pod.finalizers().is_empty() && !pod.has_ended() {
             let disrupted =
                 json!({"type": "DisruptionTarget", "status": "True", "reason": "DeletionByTaintManager"});
             let failed =

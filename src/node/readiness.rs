@@ -9,24 +9,24 @@ use kube::{
     Api,
     runtime::{WatchStreamExt as _, watcher},
 };
+use skiff_objects::Conditions as _;
 
 use crate::{executor, monitor, paths::Paths};
 
+/// Returns the time of the last report of a node that is ready.
+pub fn last_heartbeat(node: &Node) -> Option<SystemTime> {
+    let ready = node.condition("Ready")?;
+    let time = ready.last_heartbeat_time.as_ref()?;
+    node.is_ready().then(|| time.0.into())
+}
+
 /// Whether a node reports Ready, and has done so after `since`.
-pub fn node_is_ready(node: &Node, since: Option<SystemTime>) -> bool {
-    let conditions = node
-        .status
-        .as_ref()
-        .and_then(|s| s.conditions.as_deref())
-        .unwrap_or_default();
-    // API timestamps have whole seconds.
-    let is_new = |heartbeat: SystemTime| since.is_none_or(|since| heartbeat + Duration::from_secs(1) > since);
-    conditions.iter().any(|condition| {
-        let heartbeat = condition.last_heartbeat_time.as_ref();
-        condition.type_ == "Ready"
-            && condition.status == "True"
-            && heartbeat.map_or(since.is_none(), |heartbeat| is_new(heartbeat.0.into()))
-    })
+fn is_ready_since(node: &Node, since: Option<SystemTime>) -> bool {
+    match since {
+        // API timestamps have whole seconds.
+        Some(since) => last_heartbeat(node).is_some_and(|time| time + Duration::from_secs(1) > since),
+        None => node.is_ready(),
+    }
 }
 
 /// Watches the node until it is ready. Reports from before `since` do not count: they came from a previous
@@ -44,28 +44,19 @@ pub async fn wait_for_node(
         let mut events = std::pin::pin!(watcher(nodes, config).default_backoff().applied_objects());
         while let Some(node) = events.try_next().await.transpose() {
             match node {
-                Ok(node) if node_is_ready(&node, since) => return,
-                Ok(node) if node_is_ready(&node, None) => {
+                Ok(node) if is_ready_since(&node, since) => return,
+                Ok(node) if node.is_ready() => {
                     last = anyhow!("its agent has not reported since it was started");
                 }
                 Ok(node) => {
-                    let conditions = node.status.and_then(|s| s.conditions).unwrap_or_default();
-                    let ready = conditions.into_iter().find(|c| c.type_ == "Ready");
-                    last = anyhow!(
-                        "{}",
-                        ready
-                            .and_then(|c| c.message)
-                            .unwrap_or("it has no Ready condition".into())
-                    );
+                    let message = node.condition("Ready").and_then(|ready| ready.message.clone());
+                    last = anyhow!(message.unwrap_or("it has no Ready condition".into()));
                 }
                 Err(error) => last = error.into(),
             }
         }
     };
-    match tokio::time::timeout(timeout, ready).await {
-        Ok(()) => Ok(()),
-        Err(_) => Err(last),
-    }
+    tokio::time::timeout(timeout, ready).await.map_err(|_| last)
 }
 
 /// Waits until the node with the directories `own` is ready, as [`wait_for_node`] does. The error quotes its
@@ -117,9 +108,9 @@ mod tests {
             json!([{"type": "Ready", "status": "True", "lastHeartbeatTime": "1970-01-01T00:00:10Z"}]);
         let node: Node = serde_json::from_value(json!({"status": {"conditions": conditions}})).unwrap();
         let at = |milliseconds| Some(SystemTime::UNIX_EPOCH + Duration::from_millis(milliseconds));
-        assert!(node_is_ready(&node, None));
-        assert!(node_is_ready(&node, at(9_000)) && node_is_ready(&node, at(10_999)));
-        assert!(!node_is_ready(&node, at(11_000)));
-        assert!(!node_is_ready(&Node::default(), None));
+        assert!(is_ready_since(&node, None));
+        assert!(is_ready_since(&node, at(9_000)) && is_ready_since(&node, at(10_999)));
+        assert!(!is_ready_since(&node, at(11_000)));
+        assert!(!is_ready_since(&Node::default(), None));
     }
 }

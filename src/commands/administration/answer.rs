@@ -127,7 +127,7 @@ impl ServerStatus {
         let virtual_address = LocalServer::load(paths).and_then(|server| server.virtual_address);
         Self {
             backup: BackupStatus::load(paths),
-            manifests: manifests::Report::load(paths),
+            manifests: manifests::report(paths),
             virtual_ip: virtual_address.map(|address| address.ip()),
         }
     }

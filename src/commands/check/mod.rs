@@ -174,7 +174,7 @@ pub fn require_settings(paths: &Paths, settings: &Settings) -> Result<()> {
     if is_new {
         crate::node::check_labels(settings.node.node_label.iter().map(|(key, _)| key))?;
         if let Some(dir) = &settings.server.manifests {
-            crate::manifests::read_whole(dir).context("--manifests")?;
+            skiff_manifests::read_whole(dir).context("--manifests")?;
         }
     }
     Ok(())

@@ -16,6 +16,7 @@ use super::remote::Remote;
 use crate::{
     output::{self, error_chain, say},
     paths::find_real_program,
+    requests,
 };
 
 /// The name of the ServiceAccount in `kube-system`, and of its role and binding.
@@ -71,14 +72,9 @@ pub async fn run(remote: &Remote, prints_token: bool) -> Result<()> {
     Ok(())
 }
 
-async fn apply(remote: &Remote, collection: &str, name: &str, mut object: Value) -> Result<Value> {
-    object["metadata"] = json!({"name": name});
-    let request = Request::patch(format!("{collection}/{name}?fieldManager=skiff-image-login"))
-        .header(header::CONTENT_TYPE, "application/apply-patch+yaml");
-    Ok(remote
-        .client
-        .request(request.body(serde_json::to_vec(&object)?)?)
-        .await?)
+async fn apply(remote: &Remote, collection: &str, name: &str, object: Value) -> Result<()> {
+    const QUERY: &str = "fieldManager=skiff-image-login";
+    requests::apply(&remote.client, collection, name, QUERY, object).await
 }
 
 async fn create_token(remote: &Remote) -> Result<String> {

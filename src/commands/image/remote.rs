@@ -9,7 +9,7 @@ use serde_json::Value;
 use skiff_protocol::image::{IMAGES, Listed, Pruned, REGISTRY, Usage, UsageQuery, repository};
 use tokio::time::timeout;
 
-use crate::kubeconfig::Servers;
+use crate::{kubeconfig::Servers, requests};
 
 const API_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -36,8 +36,13 @@ pub struct Remote {
 
 impl Remote {
     /// Connects, and checks that the server answers and accepts these credentials.
-    pub async fn connect(servers: Servers) -> Result<Self> {
-        let remote = Self::new(servers).await?;
+    pub async fn connect(mut servers: Servers) -> Result<Self> {
+        // The read timeout is off because the server answers an upload only at its end.
+        servers.config.read_timeout = None;
+        let remote = Self {
+            client: servers.connect().await?.client(),
+            config: servers.config,
+        };
         let url = &remote.config.cluster_url;
         match timeout(API_TIMEOUT, remote.send(Method::GET, REGISTRY, Body::empty())).await {
             Ok(Ok(_)) => Ok(remote),
@@ -49,15 +54,6 @@ impl Remote {
             Ok(Err(error)) => bail!("{url} does not answer: {}", error.root_cause()),
             Err(_) => bail!("{url} does not answer"),
         }
-    }
-
-    async fn new(mut servers: Servers) -> Result<Self> {
-        // The read timeout is off because the server answers an upload only at its end.
-        servers.config.read_timeout = None;
-        Ok(Self {
-            client: servers.connect().await?.client(),
-            config: servers.config,
-        })
     }
 
     /// Sends a request. Any status but success is a [`Refusal`].
@@ -93,10 +89,8 @@ impl Remote {
     }
 
     pub async fn prune(&self, all: bool) -> Result<Pruned> {
-        Ok(self
-            .client
-            .request(Request::post(format!("{IMAGES}/prune?all={all}")).body(Vec::new())?)
-            .await?)
+        let request = Request::post(format!("{IMAGES}/prune?all={all}")).body(Vec::new())?;
+        Ok(self.client.request(request).await?)
     }
 }
 
@@ -108,11 +102,7 @@ pub async fn usage(client: &Client, query: &UsageQuery) -> Result<Usage> {
 
 /// Lists the cluster's images. A node's credentials suffice.
 pub async fn list(client: &Client) -> Result<Vec<Listed>> {
-    Ok(timeout(
-        API_TIMEOUT,
-        client.request(Request::get(IMAGES).body(Vec::new())?),
-    )
-    .await??)
+    Ok(timeout(API_TIMEOUT, requests::get(client, IMAGES)).await??)
 }
 
 /// Returns the path of the manifest with this full name.

@@ -239,7 +239,7 @@ fn check_start(paths: &Paths, settings: &Settings) -> Result<()> {
 
 /// Waits for the manifests. Errors are only warnings, because an operator may still create the missing CRDs.
 fn report_manifests(paths: &Paths, timeout: Duration) {
-    let Some(report) = manifests::Report::wait(paths, timeout) else {
+    let Some(report) = skiff_manifests::Report::wait(&manifests::state_files(paths).report, timeout) else {
         eprintln!("skiff: warning: the manifests are not applied yet");
         return;
     };

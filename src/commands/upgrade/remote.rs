@@ -235,11 +235,7 @@ impl Remote {
                 Err(error) => return Err(error).context("read its Node"),
             }
         };
-        let mut conditions = node.status.and_then(|it| it.conditions).into_iter().flatten();
-        let ready = conditions.find(|it| it.type_ == "Ready" && it.status == "True");
-        Ok(ready
-            .and_then(|it| it.last_heartbeat_time)
-            .map(|time| time.0.into()))
+        Ok(readiness::last_heartbeat(&node))
     }
 
     async fn upload(&self, target: &Target, instance: u32, binary: &Binary) -> Result<()> {

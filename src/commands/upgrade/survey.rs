@@ -5,14 +5,15 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use k8s_openapi::api::core::v1::Node;
-use kube::{Api, ResourceExt as _, api::ListParams};
+use kube::ResourceExt as _;
 use skiff_health::Group;
+use skiff_objects::Conditions as _;
 
 use super::{
     plan::{Observation, Target},
     remote::{CONCURRENCY, Remote, RequestError},
 };
-use crate::{earlier_releases, members, node::readiness::node_is_ready};
+use crate::{earlier_releases, members, requests};
 
 /// The time for a daemon to answer. A node needs some to connect again after a server's restart.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -68,15 +69,12 @@ async fn list(remote: &Remote) -> Result<Vec<(Target, bool)>> {
         };
         daemons.push((target, is_earlier));
     }
-    let nodes = Api::<Node>::all(remote.client.clone())
-        .list(&ListParams::default())
-        .await;
-    for node in nodes.context("list the nodes")? {
+    for node in requests::list::<Node>(&remote.client).await? {
         let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
         if let Some(version) = info.and_then(|info| info.container_runtime_version.strip_prefix("skiff://")) {
             let target = Target::Node {
                 name: node.name_any(),
-                is_ready: node_is_ready(&node, None),
+                is_ready: node.is_ready(),
             };
             daemons.push((target, earlier_releases::lacks_upgrade(version)));
         }

@@ -9,8 +9,9 @@ use kube::{
     Api, Client, ResourceExt as _,
     api::{ListParams, LogParams},
 };
+use skiff_objects::PodFacts as _;
 
-use crate::{commands::inspect, kubeconfig, manifests, monitor, output::error_chain, paths::Paths};
+use crate::{commands::inspect, kubeconfig, manifests, monitor, output::error_chain, paths::Paths, requests};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_PODS: usize = 20;
@@ -44,9 +45,7 @@ pub async fn print(paths: &Paths) {
     let lines = match tokio::time::timeout(TIMEOUT, diagnose(paths)).await {
         Ok(Ok(lines)) => lines,
         // Without the API, the errors of the manifests are all that is known.
-        _ => manifests::Report::load(paths)
-            .map(|report| report.errors)
-            .unwrap_or_default(),
+        _ => manifests::errors(paths),
     };
     lines
         .iter()
@@ -74,16 +73,13 @@ async fn print_events(client: &Client) -> Result<()> {
 }
 
 async fn print_pods(client: &Client) -> Result<()> {
-    let mut pods = Api::<Pod>::all(client.clone())
-        .list(&ListParams::default())
-        .await?
-        .items;
+    let mut pods = requests::list::<Pod>(client).await?;
     pods.sort_by_key(is_healthy);
     for pod in pods.iter().take(MAX_PODS) {
         let namespace = pod.namespace().unwrap_or_default();
         let name = pod.name_any();
         let api = Api::<Pod>::namespaced(client.clone(), &namespace);
-        eprintln!("\n== pod {namespace}/{name}: {}", phase(pod));
+        eprintln!("\n== pod {namespace}/{name}: {}", pod.phase());
         for container in containers(pod) {
             indented(&format!(
                 "-- {}: {}, {} restarts",
@@ -111,13 +107,6 @@ async fn print_pods(client: &Client) -> Result<()> {
     Ok(())
 }
 
-fn phase(pod: &Pod) -> &str {
-    pod.status
-        .as_ref()
-        .and_then(|status| status.phase.as_deref())
-        .unwrap_or("Unknown")
-}
-
 fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     let lists = pod
         .status
@@ -128,7 +117,7 @@ fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
 
 fn is_healthy(pod: &Pod) -> bool {
     let is_steady = |container: &ContainerStatus| container.ready && container.restart_count == 0;
-    phase(pod) == "Succeeded" || (phase(pod) == "Running" && containers(pod).all(is_steady))
+    pod.phase() == "Succeeded" || (pod.phase() == "Running" && containers(pod).all(is_steady))
 }
 
 fn state(container: &ContainerStatus) -> String {

@@ -12,6 +12,7 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use skiff_formats::json::{entries, list, text};
 
 use super::{
     Link,
@@ -122,7 +123,7 @@ pub fn describe_container(link: &Link<'_>, name: &str) -> Result<Option<Value>> 
     let Some(mut object) = refresh(link.real, &link.base, &known)? else {
         return Ok(None);
     };
-    let gateway = text(&object["NetworkSettings"]["Networks"][NAME]["Gateway"]).parse();
+    let gateway = text(&object["NetworkSettings"]["Networks"][NAME], "Gateway").parse();
     if gateway.is_ok_and(|gateway| host::require_bindable(gateway).is_ok()) {
         return Ok(None);
     }
@@ -177,7 +178,7 @@ pub fn refresh_all(real: &RealEngine, base: &Paths) -> Result<Ids> {
         if !existing.split([',', '\n']).any(|listed| listed == name) {
             stored::update(base, known, None)?;
         } else if let Some(object) = refresh(real, base, known)? {
-            ids.insert(name.clone(), text(&object["Id"]).to_owned());
+            ids.insert(name.clone(), text(&object, "Id").to_owned());
         }
     }
     Ok(ids)
@@ -195,49 +196,41 @@ fn find(base: &Paths, name: &str) -> Result<Option<(Ipv4Addr, Container)>> {
         }))
 }
 
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
 /// Returns the record for the output of `docker inspect`. Its names are the container's, its short ID and
 /// then the aliases.
 fn read_container(real: &RealEngine, object: &Value, aliases: &[String]) -> Result<Container> {
-    let name = text(&object["Name"]).trim_start_matches('/');
+    let name = text(object, "Name").trim_start_matches('/');
     ensure!(
         !name.is_empty() && object["NetworkSettings"].is_object(),
         "this is not a container"
     );
-    let id = text(&object["Id"]);
+    let id = text(object, "Id");
     let mut names = vec![
         name.to_owned(),
         id.get(..SHORT_ID_LENGTH).unwrap_or(name).to_owned(),
     ];
     names.extend_from_slice(aliases);
     let networks = &object["NetworkSettings"]["Networks"];
-    let others = networks.as_object().into_iter().flat_map(|all| all.values());
+    let others = entries(networks, "").map(|(_, endpoint)| endpoint);
     let mut endpoints = [&networks[NAME]].into_iter().chain(others);
-    let published = object["NetworkSettings"]["Ports"]
-        .as_object()
-        .into_iter()
-        .flatten();
-    let ports = published.filter_map(|(port, bindings)| {
+    let ports = entries(object, "NetworkSettings.Ports").filter_map(|(port, bindings)| {
         let addresses = bindings.as_array()?.iter().filter_map(published_address);
         Some((port.strip_suffix("/tcp")?.parse().ok()?, addresses.min()?))
     });
     Ok(Container {
         engine: real.identity().to_owned(),
         names,
-        address: endpoints.find_map(|endpoint| text(&endpoint["IPAddress"]).parse().ok()),
+        address: endpoints.find_map(|endpoint| text(endpoint, "IPAddress").parse().ok()),
         ports: ports.collect(),
     })
 }
 
 fn published_address(binding: &Value) -> Option<SocketAddr> {
-    let address = match text(&binding["HostIp"]).parse::<IpAddr>() {
+    let address = match text(binding, "HostIp").parse::<IpAddr>() {
         Ok(address) if !address.is_unspecified() => address,
         _ => Ipv4Addr::LOCALHOST.into(),
     };
-    Some(SocketAddr::new(address, text(&binding["HostPort"]).parse().ok()?))
+    Some(SocketAddr::new(address, text(binding, "HostPort").parse().ok()?))
 }
 
 pub fn has_real(real: &RealEngine) -> bool {
@@ -271,8 +264,8 @@ pub fn read_member(real: &RealEngine, network: &str, object: &Value) -> Result<O
     if !object["Config"]["Labels"][CLUSTER_LABEL].is_null() {
         return Ok(None);
     }
-    let aliases = object["NetworkSettings"]["Networks"][network]["Aliases"].as_array();
-    let aliases = Vec::from_iter(aliases.into_iter().flatten().map(|alias| text(alias).to_owned()));
+    let aliases = list(&object["NetworkSettings"]["Networks"][network], "Aliases");
+    let aliases = Vec::from_iter(aliases.iter().map(|alias| text(alias, "").to_owned()));
     read_container(real, object, &aliases).map(Some)
 }
 
@@ -293,7 +286,7 @@ fn record_new_members(real: &RealEngine, base: &Paths) -> Result<Ids> {
         }
         let object = real.inspect(None, &id)?;
         if let Some(container) = read_member(real, NAME, &object)? {
-            ids.insert(container.names[0].clone(), text(&object["Id"]).to_owned());
+            ids.insert(container.names[0].clone(), text(&object, "Id").to_owned());
             record_member(base, container)?;
         }
     }

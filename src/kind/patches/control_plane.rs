@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 use skiff_control::standalone::Plugin;
+use skiff_formats::json::entries;
 
-use super::{fields, text, texts, tokens, walk};
+use super::{text, texts, tokens, walk};
 use crate::{
     envtest::judge::{self, Flag},
     kind::config::Plan,
@@ -113,12 +114,10 @@ fn controller_flag(plan: &mut Plan, name: &str, flag: &str, value: &str) -> Resu
 
 fn api_server(plan: &mut Plan, node: &Profile, server: &Value) -> Result<()> {
     let mut flags: Vec<Flag> = Vec::new();
-    for (flag, values) in fields(&server["extraArgs"]).filter(|(_, values)| !values.is_null()) {
-        flags.extend(
-            texts(flag, values)?
-                .into_iter()
-                .map(|value| (flag.to_owned(), value)),
-        );
+    for (flag, values) in entries(server, "extraArgs").filter(|(_, values)| !values.is_null()) {
+        for value in texts(flag, values)? {
+            flags.push((flag.to_owned(), value));
+        }
     }
     // An empty value is the same as no flag.
     flags.retain(|(_, value)| !value.is_empty());

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::Value;
+use skiff_formats::json::entries;
 
-use super::{fields, gate_list, text, texts, walk};
+use super::{gate_list, text, texts, walk};
 use crate::{
     kind::config::Plan,
     settings::values::{is_listed, items, key_value},
@@ -146,7 +147,7 @@ fn set(plan: &Plan, node: &Profile, settings: &mut NodeSettings, key: &str, valu
 fn thresholds(name: &str, levels: &Value) -> Result<String> {
     ensure!(levels.is_object(), "{name} is not a map");
     let mut list = Vec::new();
-    for (signal, level) in fields(levels).filter(|(_, level)| !level.is_null()) {
+    for (signal, level) in entries(levels, "").filter(|(_, level)| !level.is_null()) {
         list.push(format!("{signal}<{}", text(name, level)?));
     }
     Ok(list.join(","))

@@ -13,6 +13,7 @@ mod tokens;
 
 use anyhow::{Result, bail};
 use serde_json::Value;
+use skiff_formats::json::entries;
 
 pub use self::documents::{Documents, JsonPatch};
 use super::config::Plan;
@@ -20,7 +21,7 @@ use super::config::Plan;
 /// Judges the documents that configure neither the control plane nor a node, such as kube-proxy's.
 pub fn other_kinds(plan: &mut Plan, kinds: &Value) -> Result<()> {
     let known = [control_plane::KIND, kubelet::KIND, kubelet::INIT, kubelet::JOIN];
-    for (kind, document) in fields(kinds).filter(|(kind, _)| !known.contains(kind)) {
+    for (kind, document) in entries(kinds, "").filter(|(kind, _)| !known.contains(kind)) {
         let ignored = walk(&[kind], document, &mut |path, value| match path {
             [_, "featureGates"] => {
                 let name = path.join(".");
@@ -33,12 +34,6 @@ pub fn other_kinds(plan: &mut Plan, kinds: &Value) -> Result<()> {
         ignored.iter().for_each(|name| plan.ignore(name));
     }
     Ok(())
-}
-
-/// Returns the fields of an object; none for another value.
-fn fields(value: &Value) -> impl Iterator<Item = (&str, &Value)> {
-    let fields = value.as_object().into_iter().flatten();
-    fields.map(|(key, value)| (key.as_str(), value))
 }
 
 /// Returns the text of the field `name`, which may also be a number or a boolean.
@@ -61,7 +56,7 @@ fn texts(name: &str, value: &Value) -> Result<Vec<String>> {
 /// Returns a map of gates as `--feature-gates` takes it.
 fn gate_list(name: &str, gates: &Value) -> Result<String> {
     let mut list = Vec::new();
-    for (gate, value) in fields(gates) {
+    for (gate, value) in entries(gates, "") {
         list.push(format!("{gate}={}", text(name, value)?));
     }
     Ok(list.join(","))
@@ -81,7 +76,7 @@ fn walk(
         return Ok(vec![path.join(".")]);
     }
     let mut left = Vec::new();
-    for (key, value) in fields(value) {
+    for (key, value) in entries(value, "") {
         left.extend(walk(&[path, &[key]].concat(), value, translate)?);
     }
     Ok(left)
