@@ -6,19 +6,19 @@
 
 use std::{
     collections::BTreeSet,
-    fs::{self, DirBuilder, File, TryLockError},
+    fs::{self, File, TryLockError},
     io::{self, ErrorKind},
-    os::{
-        fd::AsFd as _,
-        unix::fs::{DirBuilderExt as _, MetadataExt as _},
-    },
+    os::{fd::AsFd as _, unix::fs::MetadataExt as _},
     path::{Path, PathBuf},
     process::Stdio,
 };
 
 use anyhow::{Context as _, Result};
 
-use crate::{output::printable, paths::if_present};
+use crate::{
+    output::printable,
+    paths::{create_private_dir, if_present},
+};
 
 /// How often to create a directory that other commands remove meanwhile. A dangling link uses up all
 /// attempts.
@@ -99,7 +99,7 @@ impl ClusterLock {
             if missing.len() > self.created.len() {
                 self.created = missing;
             }
-            match DirBuilder::new().recursive(true).mode(0o700).create(&self.data) {
+            match create_private_dir(&self.data) {
                 // A removal of the parent gives `NotFound`. If the directory existed for mkdir(2) and is gone
                 // right afterwards, the error is `AlreadyExists`.
                 Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::AlreadyExists) => {

@@ -1,6 +1,8 @@
 //! The async runtimes, and the signals that end them.
 
 use anyhow::{Context as _, Result};
+use rustix::process::Signal;
+use tokio::signal::unix::{self, SignalKind};
 
 /// Builds the async runtime. Two workers are enough for one member, and every thread costs memory.
 pub fn runtime() -> Result<tokio::runtime::Runtime> {
@@ -19,16 +21,33 @@ pub fn local_runtime() -> Result<tokio::runtime::Runtime> {
         .context("start the async runtime")
 }
 
+/// The handlers of SIGINT and SIGTERM.
+pub struct Signals {
+    interrupt: unix::Signal,
+    terminate: unix::Signal,
+}
+
+impl Signals {
+    pub fn listen() -> std::io::Result<Self> {
+        Ok(Self {
+            interrupt: unix::signal(SignalKind::interrupt())?,
+            terminate: unix::signal(SignalKind::terminate())?,
+        })
+    }
+
+    pub async fn next(&mut self) -> Signal {
+        tokio::select! {
+            _ = self.interrupt.recv() => Signal::INT,
+            _ = self.terminate.recv() => Signal::TERM,
+        }
+    }
+}
+
 /// Resolves on SIGTERM or SIGINT.
 pub async fn shutdown_signal() {
-    use tokio::signal::unix::{SignalKind, signal};
     // Without handlers, these signals end the process by their default action.
-    let (Ok(mut term), Ok(mut int)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
-    else {
+    let Ok(mut signals) = Signals::listen() else {
         return std::future::pending().await;
     };
-    tokio::select! {
-        _ = term.recv() => {}
-        _ = int.recv() => {}
-    }
+    signals.next().await;
 }

@@ -13,8 +13,9 @@ use hyper::{Request, body::Bytes};
 use kube::config::Kubeconfig;
 use rustls::{
     Error, RootCertStore,
-    client::{WebPkiServerVerifier, danger::ServerCertVerifier as _},
+    client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
     pki_types::ServerName,
+    server::ParsedCertificate,
 };
 use secrecy::ExposeSecret as _;
 use serde_json::{Value, json};
@@ -61,12 +62,8 @@ impl NodeCredentials {
         let user = kubeconfig.auth_infos.into_iter().next().context(NO_USER)?;
         let node = user.name.strip_prefix(NODE_USER_PREFIX).context(NO_USER)?;
         let keys = user.auth_info.context(NO_KEY)?;
-        let cluster = kubeconfig
-            .clusters
-            .into_iter()
-            .next()
-            .and_then(|named| named.cluster)
-            .unwrap_or_default();
+        let first = kubeconfig.clusters.into_iter().next();
+        let cluster = first.and_then(|named| named.cluster).unwrap_or_default();
         // A certificate that does not decode is empty. It is then valid for no token, and the node joins
         // again.
         let decode = |data: Option<String>| String::from_utf8(BASE64_STANDARD.decode(data?).ok()?).ok();
@@ -147,14 +144,8 @@ pub fn join(paths: &Paths, url: &str, token: &str, node: &str, node_ip: Option<I
 pub fn join_local(paths: &Paths, url: &str, node: &str) -> Result<()> {
     let pki = Pki::open(&paths.pki())?;
     let (key, csr) = request(paths, node)?;
-    let saved = save(
-        paths,
-        url,
-        &pki.ca_pem(),
-        node,
-        pki.sign_local_node(node, &csr)?,
-        &key,
-    );
+    let certificate_pem = pki.sign_local_node(node, &csr)?;
+    let saved = save(paths, url, &pki.ca_pem(), node, certificate_pem, &key);
     crate::kubeconfig::keep_old_on_full_disk(saved, &paths.node_kubeconfig())
 }
 
@@ -262,12 +253,17 @@ pub async fn post(
     path: &str,
     body: impl FnOnce(IpAddr) -> Value,
 ) -> Result<Value> {
-    tokio::time::timeout(RESPONSE_TIMEOUT, ask(authority, pin, path, body))
+    tokio::time::timeout(RESPONSE_TIMEOUT, exchange(authority, pin, path, body))
         .await
         .with_context(|| format!("{authority} did not respond within {RESPONSE_TIMEOUT:?}"))?
 }
 
-async fn ask(authority: &str, pin: &str, path: &str, body: impl FnOnce(IpAddr) -> Value) -> Result<Value> {
+async fn exchange(
+    authority: &str,
+    pin: &str,
+    path: &str,
+    body: impl FnOnce(IpAddr) -> Value,
+) -> Result<Value> {
     let address: SocketAddr = tokio::net::lookup_host(authority)
         .await
         .with_context(|| format!("look up {authority}"))?
@@ -303,12 +299,9 @@ async fn ask(authority: &str, pin: &str, path: &str, body: impl FnOnce(IpAddr) -
     let bytes = skiff_http::read_body(response.into_body(), MAX_RESPONSE_BYTES).await?;
     if !status.is_success() {
         // If the body is no Status, the HTTP status is the reason.
-        let reason = serde_json::from_slice::<Value>(&bytes).ok();
-        let reason = reason.and_then(|v| v["message"].as_str().map(str::to_owned));
-        bail!(
-            "the server refuses: {}",
-            reason.unwrap_or_else(|| status.to_string())
-        );
+        let body: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        let reason = body["message"].as_str().map_or(status.to_string(), str::to_owned);
+        bail!("the server refuses: {reason}");
     }
     serde_json::from_slice(&bytes).context("parse the server's response")
 }
@@ -322,21 +315,18 @@ fn verify_pinned(pin: &str, shown: PresentedChain<'_>) -> Result<(), Error> {
         .ok_or_else(|| Error::General("this is not the cluster that the token is for".into()))?;
     let mut roots = RootCertStore::empty();
     roots.add(ca.clone().into_owned())?;
-    let verifier = WebPkiServerVerifier::builder_with_provider(
-        roots.into(),
-        Arc::new(skiff_socket::tls::ring_provider()),
-    )
-    .build()
-    .map_err(|e| Error::General(e.to_string()))?;
-    let PresentedChain {
-        certificate,
-        intermediates,
-        name,
-        ocsp,
-        now,
-    } = shown;
-    verifier.verify_server_cert(certificate, intermediates, name, ocsp, now)?;
-    Ok(())
+    let certificate = ParsedCertificate::try_from(shown.certificate)?;
+    let algorithms = skiff_socket::tls::ring_provider()
+        .signature_verification_algorithms
+        .all;
+    verify_server_cert_signed_by_trust_anchor(
+        &certificate,
+        &roots,
+        shown.intermediates,
+        shown.now,
+        algorithms,
+    )?;
+    verify_server_name(&certificate, shown.name)
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ const PATH: &str = skiff_control::members::MEMBERS_PATH;
 /// Registers this server through an existing member, and saves the response. Can be retried after a kill at
 /// any point, because the cluster identifies this server by its key. The cluster's keys are renamed into
 /// place last, atomically.
+#[tracing::instrument(skip_all, fields(url = url))]
 pub fn join(
     paths: &Paths,
     args: &ServerArgs,

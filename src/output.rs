@@ -104,21 +104,26 @@ pub fn printable(text: &str) -> String {
 
 /// Formats rows as lines with aligned columns.
 pub fn aligned<const N: usize>(rows: &[[String; N]]) -> Vec<String> {
-    let width = |column: usize| {
-        rows.iter()
-            .map(|row| row[column].chars().count())
-            .max()
-            .unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..N).map(width).collect();
-    let line = |row: &[String; N]| {
+    aligned_with(rows, 2, 0)
+}
+
+/// Aligns columns that have `gap` spaces between them, and are at least `min_width` wide with that gap.
+pub fn aligned_with(rows: &[impl AsRef<[String]>], gap: usize, min_width: usize) -> Vec<String> {
+    let mut widths = Vec::new();
+    for row in rows.iter().map(AsRef::as_ref) {
+        widths.resize(widths.len().max(row.len()), min_width);
+        for (width, cell) in widths.iter_mut().zip(row) {
+            *width = (cell.chars().count() + gap).max(*width);
+        }
+    }
+    let line = |row: &[String]| {
         let cells = row
             .iter()
             .zip(&widths)
             .map(|(cell, width)| format!("{cell:width$}"));
-        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
+        String::from_iter(cells).trim_end().to_owned()
     };
-    rows.iter().map(line).collect()
+    rows.iter().map(AsRef::as_ref).map(line).collect()
 }
 
 /// Asks a yes-or-no question on the terminal. The default is no.

@@ -4,9 +4,13 @@ use std::{
     fs::{File, TryLockError},
     os::{
         fd::OwnedFd,
-        unix::fs::{FileExt as _, MetadataExt as _},
+        unix::{
+            fs::{FileExt as _, MetadataExt as _},
+            process::ExitStatusExt as _,
+        },
     },
     path::{Path, PathBuf},
+    process::{Child, ExitStatus},
     time::{Duration, Instant},
 };
 
@@ -16,8 +20,10 @@ use nix::{
     sys::signal::Signal,
 };
 use serde::{Deserialize, Serialize};
-use skiff_support::AtomicFile;
-use skiff_support::versioned::{Format, FormatError};
+use skiff_support::{
+    AtomicFile,
+    versioned::{Format, FormatError},
+};
 
 const FORMAT: Format = Format {
     version: 1,
@@ -36,6 +42,11 @@ impl Process {
     pub fn of(pid: i32) -> Option<Self> {
         let start_time = skiff_sys::process::alive_since(u32::try_from(pid).ok()?)?;
         Some(Self { pid, start_time })
+    }
+
+    /// Returns the process of a child, unless it has exited.
+    pub fn of_child(child: &Child) -> Option<Self> {
+        Self::of(child.id().cast_signed())
     }
 
     pub fn current() -> Option<Self> {
@@ -175,13 +186,16 @@ impl Process {
     }
 }
 
+/// Returns a child's exit code as a shell would.
+pub fn exit_code(status: ExitStatus) -> i32 {
+    status.code().unwrap_or(128 + status.signal().unwrap_or(0))
+}
+
 /// Whether SIGKILL is pending. Source: proc_pid_status(5), `SigPnd` and `ShdPnd`.
 fn has_pending_kill(status: &str) -> bool {
-    let pending = status.lines().filter_map(|line| {
-        line.strip_prefix("SigPnd:")
-            .or_else(|| line.strip_prefix("ShdPnd:"))
-    });
-    pending
+    status
+        .lines()
+        .filter_map(|line| line.strip_prefix("SigPnd:").or(line.strip_prefix("ShdPnd:")))
         .filter_map(|mask| u64::from_str_radix(mask.trim(), 16).ok())
         .any(|mask| mask & (1 << (Signal::SIGKILL as u64 - 1)) != 0)
 }
@@ -245,11 +259,12 @@ pub fn own_program() -> PathBuf {
 /// unlinked binaries.
 fn existing_binary(shown: PathBuf) -> Option<PathBuf> {
     let replaced = shown.to_str().and_then(|path| path.strip_suffix(" (deleted)"));
-    let replaced = replaced.map(PathBuf::from);
-    [Some(shown), replaced]
+    let candidates = [Some(shown.as_path()), replaced.map(Path::new)];
+    candidates
         .into_iter()
         .flatten()
         .find(|path| path.exists())
+        .map(Path::to_owned)
 }
 
 /// Returns the path of the record of a process of `skiff up`.
@@ -261,6 +276,11 @@ pub fn file(run: &Path, role: &str) -> PathBuf {
 /// process.
 fn foreground_file(run: &Path, role: &str) -> PathBuf {
     run.join(format!("{role}.foreground.json"))
+}
+
+/// Returns the paths of both records of a role.
+fn files(run: &Path, role: &str) -> std::array::IntoIter<PathBuf, 2> {
+    [file(run, role), foreground_file(run, role)].into_iter()
 }
 
 /// Whether the monitor of this run directory started this process.
@@ -281,24 +301,19 @@ fn overwrite(path: &Path, json: &str) -> std::io::Result<()> {
 /// overwrites the record of any other.
 pub fn register(run: &Path, role: &str) -> Result<()> {
     let file = if has_monitor(run) { file } else { foreground_file };
-    match Process::current() {
-        Some(current) => current.save(&file(run, role)),
-        None => Ok(()),
-    }
+    Process::current().map_or(Ok(()), |current| current.save(&file(run, role)))
 }
 
 /// Returns the running processes of a role: that of `skiff up`, and one in the foreground.
 pub fn running(run: &Path, role: &str) -> impl Iterator<Item = Process> {
-    let files = [file(run, role), foreground_file(run, role)];
-    files.into_iter().filter_map(|file| Process::load(&file))
+    files(run, role).filter_map(|file| Process::load(&file))
 }
 
 /// Opens the records of the running processes of a role. A new process replaces its file, and with it any
 /// lock on that.
 pub fn open_records(run: &Path, role: &str) -> std::io::Result<Vec<File>> {
-    let files = [file(run, role), foreground_file(run, role)].into_iter();
-    let running = files.filter(|file| Process::load(file).is_some());
-    running
+    files(run, role)
+        .filter(|file| Process::load(file).is_some())
         .filter_map(|file| skiff_support::absence::if_present(File::open(file)).transpose())
         .collect()
 }
@@ -313,12 +328,8 @@ pub fn unregister(run: &Path, role: &str, process: Process) -> Result<()> {
         start_time: 0,
         ..process
     };
-    for file in [file(run, role), foreground_file(run, role)] {
-        if Process::load(&file) == Some(process) {
-            none.save(&file)?;
-        }
-    }
-    Ok(())
+    let mut own = files(run, role).filter(|file| Process::load(file) == Some(process));
+    own.try_for_each(|file| none.save(&file))
 }
 
 pub const ROLES: [&str; 3] = ["monitor", "server", "agent"];
@@ -343,28 +354,18 @@ pub fn surviving(run: &Path, role: &str) -> Option<Process> {
 
 /// Refuses a run directory with records of a newer release, whose processes would otherwise look stopped.
 pub fn check_records(run: &Path) -> Result<()> {
-    for path in ROLES
-        .iter()
-        .flat_map(|role| [file(run, role), foreground_file(run, role)])
-    {
-        if let Err(error @ FormatError::Unsupported { .. }) = FORMAT.read::<Process>(&path) {
-            return Err(error.into());
-        }
-    }
-    Ok(())
+    check_errors(run, |error| matches!(error, FormatError::Unsupported { .. }))
 }
 
 /// Fails if a record cannot be read, because its process would look stopped.
 pub fn check_readable(run: &Path) -> Result<()> {
-    for path in ALL_ROLES
-        .iter()
-        .flat_map(|role| [file(run, role), foreground_file(run, role)])
-    {
-        if let Err(error @ FormatError::Read { .. }) = FORMAT.read::<Process>(&path) {
-            return Err(error.into());
-        }
-    }
-    Ok(())
+    check_errors(run, |error| matches!(error, FormatError::Read { .. }))
+}
+
+fn check_errors(run: &Path, is_fatal: fn(&FormatError) -> bool) -> Result<()> {
+    let paths = ALL_ROLES.iter().flat_map(|role| files(run, role));
+    let mut errors = paths.filter_map(|path| FORMAT.read::<Process>(&path).err());
+    errors.find(is_fatal).map_or(Ok(()), |error| Err(error.into()))
 }
 
 /// Whether a file is the record of a process, running or not.

@@ -3,7 +3,6 @@
 
 use std::{
     fs::{self, File},
-    os::unix::fs::OpenOptionsExt as _,
     path::Path,
     time::Duration,
 };
@@ -14,28 +13,26 @@ use skiff_support::remedy;
 
 use crate::{
     output::{printable, shell_word},
-    paths::{Paths, exists, if_present, list, names},
+    paths::{Paths, exists, if_present, list, names, read_if_present},
     process,
 };
 
 /// Locks the data directory for one server, before its first write there: the store takes its own lock only
 /// after the kubeconfig is written.
 pub fn lock(paths: &Paths) -> Result<File> {
-    let path = paths.server_lock();
-    let file = File::options()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .mode(0o600)
-        .open(&path)
-        .with_context(|| format!("open {path:?}"))?;
-    let held = process::lock(file, Duration::from_secs(5)).with_context(|| format!("lock {path:?}"))?;
-    held.with_context(|| {
+    try_lock(paths, Duration::from_secs(5))?.with_context(|| {
         format!(
             "{:?} is in use by another server: give this one another --data-dir",
             paths.data
         )
     })
+}
+
+/// Takes the lock of [`lock`]; `None` if a server still holds it after `timeout`.
+pub fn try_lock(paths: &Paths, timeout: Duration) -> Result<Option<File>> {
+    let path = paths.server_lock();
+    let file = skiff_support::open_private(&path).with_context(|| format!("open {path:?}"))?;
+    process::lock(file, timeout).with_context(|| format!("lock {path:?}"))
 }
 
 /// Fails while a reset or a restore is interrupted.
@@ -71,8 +68,7 @@ pub fn is_waiting(paths: &Paths) -> bool {
 
 /// Returns the arguments of the restore that was interrupted, if there is one.
 pub fn interrupted_restore(paths: &Paths) -> Result<Option<String>> {
-    let mark = paths.data.join(names::RESTORING);
-    let words = if_present(fs::read_to_string(&mark)).with_context(|| format!("read {mark:?}"))?;
+    let words = read_if_present(&paths.data.join(names::RESTORING))?;
     // The mark of a finished restore may return after a power loss.
     if words.is_some() && has_log(paths)? {
         return Ok(None);

@@ -9,8 +9,7 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use skiff_support::versioned::Format;
 
-use crate::paths::Paths;
-use crate::paths::names;
+use crate::paths::{Paths, names};
 
 const FORMAT: Format = Format {
     version: 1,
@@ -37,12 +36,13 @@ pub fn created(paths: &Paths) -> Option<jiff::Timestamp> {
     jiff::Timestamp::from_second(current(paths)?.changed.0).ok()
 }
 
+fn recorded(paths: &Paths) -> Result<Option<Origin>> {
+    Ok(FORMAT.read(&paths.data.join(names::STORE_ORIGIN))?)
+}
+
 /// Whether the store has been replaced since the last [`record`].
 pub fn has_changed(paths: &Paths) -> bool {
-    match (
-        FORMAT.read::<Origin>(&paths.data.join(names::STORE_ORIGIN)),
-        current(paths),
-    ) {
+    match (recorded(paths), current(paths)) {
         (Ok(Some(recorded)), Some(current)) => recorded != current,
         // A record that is unreadable, corrupt or newer may name another store.
         (Err(_), Some(_)) => true,
@@ -54,9 +54,7 @@ pub fn has_changed(paths: &Paths) -> bool {
 /// time. If that is unknown, the store counts as a copy.
 pub fn is_copy(paths: &Paths) -> bool {
     let is_original = || {
-        let recorded = FORMAT
-            .read::<Origin>(&paths.data.join(names::STORE_ORIGIN))
-            .ok()??;
+        let recorded = recorded(paths).ok()??;
         let born = paths.data.join("store/FORMAT").metadata().ok()?.created().ok()?;
         let born = jiff::Timestamp::try_from(born).ok()?;
         Some((born.as_second(), born.subsec_nanosecond().into()) <= recorded.changed)

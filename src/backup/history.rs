@@ -1,17 +1,15 @@
 //! The history of the scheduled backups that this server wrote. Only backups that it names are
 //! pruned, in its order and not by the clock.
 
-use std::{fs::DirBuilder, io, os::unix::fs::DirBuilderExt as _, path::Path};
+use std::{io, path::Path};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_control::pki::Stage;
-use skiff_support::AtomicFile;
-use skiff_support::versioned::Format;
+use skiff_support::{AtomicFile, versioned::Format};
 
-use crate::paths::names;
 use crate::{
-    paths::Paths,
+    paths::{Paths, create_private_dir, names},
     store_origin::{self, Origin},
 };
 
@@ -57,12 +55,8 @@ impl BackupHistory {
     /// Reads the history. Returns an empty one if the file is unreadable or belongs to another store.
     fn load(paths: &Paths) -> Self {
         let is_valid = |history: &Self| {
-            history.origin == store_origin::current(paths)
-                && history
-                    .kept
-                    .iter()
-                    .chain(&history.obsolete)
-                    .all(|name| names::is_scheduled_backup(name))
+            let mut all = history.kept.iter().chain(&history.obsolete);
+            history.origin == store_origin::current(paths) && all.all(|name| names::is_scheduled_backup(name))
         };
         for dir in [&paths.run, &paths.scheduled_backups()] {
             match FORMAT.read::<Self>(&dir.join(names::BACKUP_HISTORY)) {
@@ -109,8 +103,7 @@ impl BackupHistory {
                 .write(FORMAT.encode(self))
         };
         let dir = paths.scheduled_backups();
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
-        match made.and_then(|()| write(&dir)) {
+        match create_private_dir(&dir).and_then(|()| write(&dir)) {
             Ok(()) => skiff_sys::tree::remove(paths.run.join(names::BACKUP_HISTORY)),
             Err(error) if skiff_support::error_chain::is_disk_full(&error) => write(&paths.run),
             Err(error) => Err(error),

@@ -102,13 +102,6 @@ impl Manifest {
     }
 }
 
-fn block_on<T>(future: impl Future<Output = T>) -> io::Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    Ok(runtime.block_on(future))
-}
-
 /// An archive that is being written.
 pub type Builder<'a> = tar::Builder<&'a mut dyn Write>;
 

@@ -9,18 +9,17 @@
 //! | a kubeconfig | a common CA, or a `pki` with the same CA | the backup's rotation is finished, or the user is asked |
 
 use std::{
-    fs,
-    io::{self, ErrorKind},
+    fs, io,
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context as _, Result};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use skiff_control::pki::{self, Authorities, Keys, Pki};
-use skiff_support::remedy;
+use skiff_support::{absence, remedy};
 
 use crate::{
-    paths::{Paths, named, names},
+    paths::{Paths, named, names, read_if_present},
     topology::Node,
 };
 
@@ -88,12 +87,7 @@ fn states(cluster: &Paths, unreadable: &mut Vec<String>) -> Vec<Paths> {
 
 /// Returns the states of the user's other clusters. One that cannot be read says nothing about this cluster.
 fn states_of_other_clusters(paths: &Paths) -> Vec<Paths> {
-    let base = paths.base();
-    let named = named::names(base).into_iter();
-    let dirs = named
-        .map(|name| named::data_dir(base, &name))
-        .chain([base.to_owned()]);
-    let others = dirs.filter(|data| *data != paths.data);
+    let others = named::all_data_dirs(paths.base()).filter(|data| *data != paths.data);
     Vec::from_iter(others.flat_map(|data| states(&Paths::new(data, paths.run.clone()), &mut Vec::new())))
 }
 
@@ -245,19 +239,14 @@ fn is_related(one: &Authorities, other: &Authorities) -> Option<bool> {
 
 /// Returns the CAs of a kubeconfig's first cluster; `None` if there is no such file.
 fn kubeconfig_authorities(file: &Path) -> Result<Option<Authorities>> {
-    let text = match fs::read_to_string(file) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        read => read.with_context(|| format!("read {file:?}"))?,
+    let Some(text) = read_if_present(file)? else {
+        return Ok(None);
     };
     // The parser's error is dropped, because it may quote a private key.
     let parse = || {
         let config = kube::config::Kubeconfig::from_yaml(&text).ok()?;
-        let data = config
-            .clusters
-            .into_iter()
-            .next()?
-            .cluster?
-            .certificate_authority_data?;
+        let cluster = config.clusters.into_iter().next()?.cluster?;
+        let data = cluster.certificate_authority_data?;
         Authorities::parse(str::from_utf8(&BASE64_STANDARD.decode(data).ok()?).ok()?)
     };
     let found = parse().with_context(|| format!("{file:?} has no valid CA certificate"))?;
@@ -266,13 +255,7 @@ fn kubeconfig_authorities(file: &Path) -> Result<Option<Authorities>> {
 
 /// Returns the sorted entries of a directory; none if it does not exist.
 fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = match dir.read_dir() {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
-    let mut found = entries
-        .map(|entry| Ok(entry?.path()))
-        .collect::<io::Result<Vec<_>>>()?;
+    let mut found = absence::list(dir)?;
     found.sort();
     Ok(found)
 }

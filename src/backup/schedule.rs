@@ -20,10 +20,10 @@ use skiff_control::{
 };
 
 use super::{
-    Manifest, block_on, destination::Destination, encryption, history::BackupHistory, s3::Remote,
-    write_archive,
+    Manifest, destination::Destination, encryption, history::BackupHistory, s3::Remote, write_archive,
 };
 use crate::{
+    executor,
     output::error_chain,
     paths::Paths,
     settings::{FixedSettings, ScheduleArgs},
@@ -64,16 +64,9 @@ impl Schedule {
             "--backup-interval must be 0s, or at least 1s"
         );
         encryption::to_recipients(&args.backup_recipient, "--backup-recipient")?;
-        let dir = args
-            .backup_dir
-            .clone()
-            .unwrap_or_else(|| paths.scheduled_backups());
-        let destination = match args
-            .backup_s3_url
-            .as_ref()
-            .zip(args.backup_s3_credentials_file.clone())
-        {
-            Some((url, credentials)) => {
+        let dir = args.backup_dir.clone().unwrap_or(paths.scheduled_backups());
+        let destination = match (&args.backup_s3_url, args.backup_s3_credentials_file.clone()) {
+            (Some(url), Some(credentials)) => {
                 ensure!(
                     !args.backup_recipient.is_empty(),
                     "backups in S3 must be encrypted: give --backup-recipient"
@@ -84,7 +77,7 @@ impl Schedule {
                     staging: dir,
                 }
             }
-            None => Destination::Directory(dir),
+            _ => Destination::Directory(dir),
         };
         Ok(Self {
             paths: paths.clone(),
@@ -115,19 +108,17 @@ impl Schedule {
         }
         let gauges = Gauges::default();
         member.registry().register_metrics(|all| {
+            let mut add = |name: &str, help: &str, gauge: &Gauge| all.register(name, help, gauge.clone());
             let help = "Time of this server's last scheduled backup, or 0";
-            all.register(
+            add(
                 "skiff_backup_last_success_timestamp_seconds",
                 help,
-                gauges.last_success.clone(),
+                &gauges.last_success,
             );
             let help = "Time at which this server's next scheduled backup is due";
-            all.register("skiff_backup_due_timestamp_seconds", help, gauges.due.clone());
-            all.register(
-                "skiff_backup_failed",
-                "1 if the latest attempt failed",
-                gauges.failed.clone(),
-            );
+            add("skiff_backup_due_timestamp_seconds", help, &gauges.due);
+            let help = "1 if the latest attempt failed";
+            add("skiff_backup_failed", help, &gauges.failed);
         });
         let store = member.store();
         let membership = member.membership();
@@ -137,6 +128,7 @@ impl Schedule {
             .context("start the backup thread")
     }
 
+    #[tracing::instrument(name = "backups", skip_all, fields(destination = self.destination.name()))]
     fn run(&self, store: &Store, pki: &Pki, gauges: &Gauges, membership: &Membership) {
         // A disk that is missing at boot must not keep the control plane down.
         if let Err(error) = self.check() {
@@ -163,12 +155,8 @@ impl Schedule {
         let mut due_since = None;
         publish(&history, due_since);
         loop {
-            let mut pause = time_until_due(
-                self.interval,
-                created,
-                history.status.last_success,
-                Timestamp::now(),
-            );
+            let last = history.status.last_success;
+            let mut pause = time_until_due(self.interval, created, last, Timestamp::now());
             let mut has_changed = history.refresh_origin(&self.paths);
             if pause.is_zero() || history.predates(pki.stage()) {
                 has_changed = true;
@@ -200,7 +188,8 @@ impl Schedule {
             skiff_protocol::volume::AWAITS_CONFIRMATION
         );
         // A member that is cut off would report stale state as a new backup.
-        let barrier = block_on(async { tokio::time::timeout(QUORUM_TIMEOUT, store.read_barrier()).await })?;
+        let barrier = async { tokio::time::timeout(QUORUM_TIMEOUT, store.read_barrier()).await };
+        let barrier = executor::local_runtime()?.block_on(barrier);
         barrier.context("wait for a quorum")??;
         let snapshot = store.snapshot();
         let cluster = FixedSettings::read(&self.paths.data)?.context("cluster.json is missing")?;
@@ -212,14 +201,8 @@ impl Schedule {
         snapshot.write(&mut counter)?;
         let bytes = counter.0;
         self.rotate(history, Timestamp::now(), bytes, move |file| {
-            write_archive(
-                file,
-                encryptor,
-                &manifest,
-                bytes,
-                |out| snapshot.write(out),
-                |_| Ok(()),
-            )
+            let write_snapshot = |out: &mut dyn Write| snapshot.write(out);
+            write_archive(file, encryptor, &manifest, bytes, write_snapshot, |_| Ok(()))
         })?;
         history.note_keys(stage);
         Ok(())

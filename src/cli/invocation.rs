@@ -9,7 +9,7 @@ use super::{Cli, Command};
 use crate::{
     choice::{self, Choice, Selectors, Sourced},
     cluster_lock::ClusterLock,
-    paths::Paths,
+    paths::{Paths, paths_in_variable},
     settings::{ConfigFile, GivenSettings, Source},
     upgrade::CHECK_COMMAND,
 };
@@ -138,7 +138,6 @@ pub(super) fn selectors(matches: &ArgMatches) -> Result<(Selectors, ConfigFile)>
             }))
         }
     };
-    let ambient = std::env::var_os("KUBECONFIG").unwrap_or_default();
     // `skiff kubeconfig --context` names a context that does not exist yet.
     let is_merging = sourced::<bool>(matches, "merge").is_some();
     let context = sourced(matches, "context").map(|given| given.value);
@@ -149,9 +148,7 @@ pub(super) fn selectors(matches: &ArgMatches) -> Result<(Selectors, ConfigFile)>
         has_own_config: file.is_some_and(|file| file.source == Source::Flag),
         kubeconfig: sourced(matches, "kubeconfig").map(|given| given.value),
         context: if is_merging { None } else { context },
-        ambient: std::env::split_paths(&ambient)
-            .filter(|path| !path.as_os_str().is_empty())
-            .collect(),
+        ambient: paths_in_variable("KUBECONFIG"),
     };
     Ok((selectors, config))
 }

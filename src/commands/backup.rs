@@ -4,7 +4,6 @@ use std::{fs::File, io, path::Path};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
-use skiff_support::Temporary;
 
 use super::{
     administration::{self, Query},
@@ -17,7 +16,6 @@ use crate::{
     choice::Choice,
     executor,
     output::{self, say},
-    paths::Paths,
     settings::FixedSettings,
 };
 
@@ -110,8 +108,4 @@ fn take(choice: &Choice, out: &mut File) -> Result<Value> {
         );
     }
     Ok(manifest)
-}
-
-pub(super) fn scratch(paths: &Paths) -> Result<Temporary> {
-    Temporary::dir(&paths.data).with_context(|| format!("create a directory in {:?}", paths.data))
 }

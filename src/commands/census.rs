@@ -32,6 +32,7 @@ fn listen(path: &Path) -> io::Result<()> {
     if_present(std::fs::remove_file(path))?;
     let listener = UnixListener::bind(path)?;
     let answer_all = move || {
+        let _span = tracing::info_span!("census").entered();
         for client in listener.incoming() {
             if let Err(error) = client.and_then(answer) {
                 tracing::warn!(%error, "failed to send the count of the heap");

@@ -37,8 +37,7 @@ pub fn run(choice: &Choice, args: &DashboardArgs) -> Result<()> {
 }
 
 fn open_browser(url: &str) -> Result<()> {
-    let program = std::env::var_os("BROWSER").filter(|name| !name.is_empty());
-    let program = program.unwrap_or_else(|| "xdg-open".into());
+    let program = crate::paths::non_empty_variable("BROWSER").unwrap_or("xdg-open".into());
     let status = Command::new(&program)
         .arg(url)
         .stdin(Stdio::null())

@@ -6,25 +6,22 @@
 //! which restarts creates no new cluster for the node to join.
 
 use std::{
-    fs::{self, File},
-    io::ErrorKind,
-    os::unix::fs::DirBuilderExt as _,
+    fs::File,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
 use skiff_control::members::identity::Identity;
-use skiff_support::atomic_file::rename_synced;
-use skiff_support::remedy;
+use skiff_support::{atomic_file::rename_synced, remedy};
 use skiff_sys::mount_point::is_mount_point;
 
 use crate::{
     advice::{self, cluster_program},
     output::{self, say},
-    paths::{Paths, if_present, names},
+    paths::{Paths, if_present, is_marked, names},
     process,
-    server_state::is_waiting,
+    server_state::{self, is_waiting},
     systemd::{self, units},
     topology::{self, Layout},
 };
@@ -42,6 +39,15 @@ const STATE: [&str; 9] = [
     "member.json",
 ];
 
+/// The entries of which any shows that a data directory has a server.
+const SIGNS: [&str; 5] = [
+    "member.json",
+    "pki/ca.key",
+    "store/FORMAT",
+    names::RESETTING,
+    names::RESTORING,
+];
+
 /// Resets the stopped server, or finishes an interrupted reset.
 pub fn run(paths: &Paths, yes: bool) -> Result<()> {
     let data = &paths.data;
@@ -51,19 +57,8 @@ pub fn run(paths: &Paths, yes: bool) -> Result<()> {
         say!("this server is reset already");
         return Ok(());
     }
-    ensure!(
-        crate::paths::is_marked(data)
-            && [
-                "member.json",
-                "pki/ca.key",
-                "store/FORMAT",
-                names::RESETTING,
-                names::RESTORING
-            ]
-            .iter()
-            .any(|name| data.join(name).exists()),
-        "{data:?} holds no server"
-    );
+    let has_server = SIGNS.iter().any(|name| data.join(name).exists());
+    ensure!(is_marked(data) && has_server, "{data:?} holds no server");
     if process::surviving(&paths.run, "monitor").is_some() {
         let stop = advice::stop(paths);
         bail!("the server is running: run {stop} first, which keeps the data");
@@ -80,17 +75,10 @@ pub fn run(paths: &Paths, yes: bool) -> Result<()> {
         output::confirm_change("Reset it?")?;
     }
     let old = set_aside(paths)?;
+    let join_with = |join| format!("join a cluster with {join}, or run {}", remedy!("restore BACKUP"));
     let next = match &local {
-        None if paths.name().is_some() => format!(
-            "join a cluster with {}, or run {}",
-            remedy!("server --join URL --token-file FILE"),
-            remedy!("restore BACKUP")
-        ),
-        None => format!(
-            "join a cluster with {}, or run {}",
-            remedy!("install server --join URL --token-file FILE"),
-            remedy!("restore BACKUP")
-        ),
+        None if paths.name().is_some() => join_with(remedy!("server --join URL --token-file FILE")),
+        None => join_with(remedy!("install server --join URL --token-file FILE")),
         Some((_, cluster)) if crate::local_nodes::start::has_members(cluster)? => {
             "start the cluster: this server then gets its data from the others".to_owned()
         }
@@ -125,8 +113,8 @@ pub(super) fn set_aside(paths: &Paths) -> Result<PathBuf> {
     // The kubeconfig of the first local node is the whole cluster's.
     let keeps_kubeconfig = Layout::exists(data);
     for name in STATE
-        .into_iter()
-        .filter(|name| !(keeps_kubeconfig && *name == "kubeconfig"))
+        .iter()
+        .filter(|name| **name != "kubeconfig" || !keeps_kubeconfig)
     {
         let from = data.join(name);
         let to = unfinished.join(name);
@@ -164,10 +152,7 @@ fn has_other_members(paths: &Paths) -> bool {
 
 /// Takes the server's lock, which keeps a server from starting. Fails if a server runs.
 fn lock(paths: &Paths) -> Result<File> {
-    let path = paths.server_lock();
-    let file = File::options().create(true).append(true).open(&path);
-    let held = file.and_then(|file| process::lock(file, Duration::from_secs(1)));
-    held.with_context(|| format!("lock {path:?}"))?.with_context(|| {
+    server_state::try_lock(paths, Duration::from_secs(1))?.with_context(|| {
         if systemd::installed(paths).contains(&units::SERVER) {
             format!(
                 "the server is running: run `{} stop {}` first",
@@ -181,10 +166,7 @@ fn lock(paths: &Paths) -> Result<File> {
 }
 
 fn create_dir(dir: &Path) -> Result<()> {
-    match fs::DirBuilder::new().mode(0o700).create(dir) {
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-        created => created.with_context(|| format!("create {dir:?}")),
-    }
+    crate::paths::create_private_dir(dir).with_context(|| format!("create {dir:?}"))
 }
 
 #[cfg(test)]

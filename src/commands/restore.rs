@@ -6,9 +6,9 @@ use skiff_control::{
     pki::{self, Pki},
     snapshot,
 };
-use skiff_support::remedy;
+use skiff_support::{Temporary, remedy};
 
-use super::{backup::scratch, backup_volumes as volumes, snapshot as snapshots};
+use super::{backup_volumes as volumes, snapshot as snapshots};
 use crate::{
     args::RestoreArgs,
     backup::{SNAPSHOT, coverage::Coverage, encryption, rotation, unpack},
@@ -24,12 +24,8 @@ use crate::{
 /// verified.
 pub fn run(paths: &Paths, args: &RestoreArgs) -> Result<()> {
     let open = || {
-        encryption::open(
-            &args.file,
-            args.identity.as_deref(),
-            args.passphrase_file.as_deref(),
-        )
-        .with_context(|| format!("read {:?}", args.file))
+        let (identity, passphrase) = (args.identity.as_deref(), args.passphrase_file.as_deref());
+        encryption::open(&args.file, identity, passphrase).with_context(|| format!("read {:?}", args.file))
     };
     let input = open()?;
     let store = paths.data.join("store");
@@ -42,7 +38,8 @@ pub fn run(paths: &Paths, args: &RestoreArgs) -> Result<()> {
         "{store:?} holds a cluster: run {}, or give another --data-dir",
         remedy!("server reset")
     );
-    let scratch = scratch(paths)?;
+    let scratch =
+        Temporary::dir(&paths.data).with_context(|| format!("create a directory in {:?}", paths.data))?;
     let snapshot = scratch.path().join(SNAPSHOT);
     let keys = scratch.path().join("pki");
     let verified = unpack(input, scratch.path()).and_then(|manifest| {
@@ -69,16 +66,13 @@ pub fn run(paths: &Paths, args: &RestoreArgs) -> Result<()> {
     if args.objects_only {
         manifest.volumes.clear();
     }
-    let files = if manifest.volumes.is_empty() {
-        None
-    } else {
-        ensure!(
-            args.file.is_file(),
-            "a backup with volumes is read twice, so {:?} must be a regular file",
-            args.file
-        );
-        Some(open()?)
-    };
+    let has_files = !manifest.volumes.is_empty();
+    ensure!(
+        !has_files || args.file.is_file(),
+        "a backup with volumes is read twice, so {:?} must be a regular file",
+        args.file
+    );
+    let files = if has_files { Some(open()?) } else { None };
     let rotation = rotation::keep_newer_keys(paths, &keys, scratch.path())?;
     let pins = Pki::open(&keys)?.pins();
     let has_keys = exists(&paths.ca_key())?;

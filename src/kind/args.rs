@@ -6,7 +6,10 @@ use anyhow::{Context as _, Result, ensure};
 use clap::{ArgAction, Args, CommandFactory as _, Parser, Subcommand};
 use skiff_support::boolean;
 
-use crate::{kubeconfig, paths::Paths, settings::values};
+use crate::{
+    kubeconfig,
+    paths::{self, Paths},
+};
 
 /// The name of a cluster for which nothing gives one.
 pub const DEFAULT_NAME: &str = "kind";
@@ -253,9 +256,7 @@ impl Kubeconfig {
         if let Some(file) = self.kubeconfig.as_ref().filter(|file| !file.is_empty()) {
             return vec![file.into()];
         }
-        let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
-        let mut files = Vec::from_iter(std::env::split_paths(&listed));
-        files.retain(|file| !file.as_os_str().is_empty());
+        let mut files = paths::paths_in_variable("KUBECONFIG");
         if files.is_empty() {
             files.extend(std::env::home_dir().map(|home| home.join(".kube/config")));
         }
@@ -279,10 +280,6 @@ fn switch(text: &str) -> Result<bool, &'static str> {
     boolean::parse(text).ok_or("expected true or false")
 }
 
-/// Parses a duration. Go also takes a zero without a unit.
-fn duration(text: &str) -> Result<Duration, String> {
-    match text {
-        "0" => Ok(Duration::ZERO),
-        _ => values::duration(text),
-    }
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    skiff_support::duration::parse(text).ok_or("expected a duration such as 0s, 30s or 5m")
 }

@@ -18,7 +18,7 @@ use skiff_sys::path::{Kind, make_in_root, open_in_root};
 
 use crate::{
     cluster_lock::{ClusterLock, Mode},
-    paths::{Paths, if_present, is_unfinished, list, named, names},
+    paths::{Paths, is_unfinished, list, named, names, read_if_present},
     process,
     settings::values::dns_label,
     topology::{self, Layout, Node},
@@ -163,7 +163,7 @@ impl LockedCluster {
             "{:?} belongs to another cluster of skiff: choose another name, or see `skiff clusters`",
             paths.data
         );
-        let begun = if_present(fs::read_to_string(&mark)).with_context(|| format!("read {mark:?}"))?;
+        let begun = read_if_present(&mark)?;
         ensure!(
             begun == Some(arguments),
             "node(s) already exist for a cluster with the name {name:?}"

@@ -5,7 +5,6 @@
 //! warnings, because a tunnel or a load balancer may cure them.
 
 use std::{
-    fmt,
     net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream},
     sync::Arc,
     time::{Duration, Instant},
@@ -13,11 +12,12 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use rustls::{
-    ClientConfig, ClientConnection, RootCertStore,
+    ClientConfig, ClientConnection,
     pki_types::{CertificateDer, ServerName, pem::PemObject as _},
     server::ParsedCertificate,
 };
 use skiff_node_agent::{FORWARDER_PORTS, local_addresses};
+use skiff_socket::tls::Authorities;
 use skiff_support::remedy;
 
 use super::{AdminKubeconfig, CLUSTER, forwarder, read};
@@ -61,52 +61,39 @@ struct Facts {
 }
 
 /// A reason why a kubeconfig may not work.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Problem {
+    #[error(
+        "the server listens only on {listening}, so clients cannot reach it at {host}: use an SSH tunnel and \
+         --server https://127.0.0.1:PORT, or restart the server with --lan, and with --unset listen if \
+         you chose its address"
+    )]
     OnlyLoopback { listening: IpAddr, host: String },
+    #[error(
+        "the server listens on {listening}, so clients cannot reach it at {host}: give --server an address that it \
+         listens on, or restart it with --listen ::, which covers all addresses"
+    )]
     OtherAddress { listening: IpAddr, host: String },
+    #[error(
+        "the URL has no port, so kubectl will use {HTTPS_PORT}, but the server listens on {listening}: add :{listening} \
+         to the URL, unless a load balancer forwards port {HTTPS_PORT}"
+    )]
     NoPort { listening: u16 },
+    #[error(
+        "the server listens on port {listening}, not {port}: correct the URL, unless a tunnel, a router or a load \
+         balancer forwards port {port}"
+    )]
     OtherPort { listening: u16, port: u16 },
+    #[error(
+        "the server's certificate does not cover {host}, so clients will refuse it: restart the server with \
+         --tls-san {host}, or with that name under `tls-san` in its configuration file; the kubeconfig stays valid"
+    )]
     NotInCertificate { host: String },
+    #[error(
+        "this machine's server does not answer, so it is unknown whether its certificate covers {host}: see {}",
+        remedy!("status")
+    )]
     Unchecked { host: String },
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::OnlyLoopback { listening, host } => write!(
-                f,
-                "the server listens only on {listening}, so clients cannot reach it at {host}: use an SSH tunnel and \
-                 --server https://127.0.0.1:PORT, or restart the server with --lan, and with --unset listen if \
-                 you chose its address"
-            ),
-            Self::OtherAddress { listening, host } => write!(
-                f,
-                "the server listens on {listening}, so clients cannot reach it at {host}: give --server an address that it \
-                 listens on, or restart it with --listen ::, which covers all addresses"
-            ),
-            Self::NoPort { listening } => write!(
-                f,
-                "the URL has no port, so kubectl will use {HTTPS_PORT}, but the server listens on {listening}: add :{listening} \
-                 to the URL, unless a load balancer forwards port {HTTPS_PORT}"
-            ),
-            Self::OtherPort { listening, port } => write!(
-                f,
-                "the server listens on port {listening}, not {port}: correct the URL, unless a tunnel, a router or a load \
-                 balancer forwards port {port}"
-            ),
-            Self::NotInCertificate { host } => write!(
-                f,
-                "the server's certificate does not cover {host}, so clients will refuse it: restart the server with \
-                 --tls-san {host}, or with that name under `tls-san` in its configuration file; the kubeconfig stays valid"
-            ),
-            Self::Unchecked { host } => write!(
-                f,
-                "this machine's server does not answer, so it is unknown whether its certificate covers {host}: see {}",
-                remedy!("status")
-            ),
-        }
-    }
 }
 
 /// Returns the reasons why the administrator's kubeconfig may not work with `url` as its server.
@@ -229,13 +216,8 @@ fn find_coverage(admin: &AdminKubeconfig, host: &str, is_due: bool) -> Result<Co
 }
 
 fn client_config(ca_pem: &str) -> Result<Arc<ClientConfig>> {
-    let mut roots = RootCertStore::empty();
-    for ca in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
-        roots.add(ca?)?;
-    }
-    let mut config = skiff_socket::tls::client()
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let roots: Result<_, _> = CertificateDer::pem_slice_iter(ca_pem.as_bytes()).collect();
+    let mut config = Authorities::only(roots?).client().with_no_client_auth();
     // A resumed session would show the certificate of the first handshake again.
     config.resumption = rustls::client::Resumption::disabled();
     Ok(Arc::new(config))

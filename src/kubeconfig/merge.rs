@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     output::{self, say},
-    paths::{Paths, exists, is_marked},
+    paths::{Paths, exists, is_marked, paths_in_variable},
 };
 
 /// The extension that marks a cluster entry as ours, and names its data directory.
@@ -57,7 +57,7 @@ pub(super) fn entries_for(paths: &Paths, own: &str, name: &str, address: Address
     let [(_, cluster), (_, user), (_, context)] = &mut entries;
     let is_kinds = paths
         .kind_name()?
-        .is_some_and(|own| name.strip_prefix("kind-") == Some(&own));
+        .is_some_and(|own| name == format!("kind-{own}"));
     if is_kinds {
         user["name"] = name.into();
         context["context"]["user"] = name.into();
@@ -104,9 +104,9 @@ pub fn run(paths: &Paths, own: &str, name: &str, address: Address) -> Result<()>
     let entries = entries_for(paths, own, name, address)?;
     let (target, text) = write(&target(paths)?, &entries, Select::IfNone)?;
     say!("context {name:?} is in {}", target.display());
-    let listed = std::env::var_os("KUBECONFIG").filter(|listed| !listed.is_empty());
-    let is_target = |path: PathBuf| path.canonicalize().ok() == target.canonicalize().ok();
-    let is_hidden = listed.is_some_and(|listed| !std::env::split_paths(&listed).any(is_target));
+    let listed = paths_in_variable("KUBECONFIG");
+    let is_target = |path: &PathBuf| path.canonicalize().ok() == target.canonicalize().ok();
+    let is_hidden = !listed.is_empty() && !listed.iter().any(is_target);
     if is_hidden || parse(&text)?["current-context"] != name {
         let first = if is_hidden { "\n  unset KUBECONFIG" } else { "" };
         say!(
@@ -151,10 +151,9 @@ pub(super) fn owner(cluster: &Value) -> Option<&Value> {
 
 /// Returns the files of `KUBECONFIG`, and then `~/.kube/config`. They need not exist.
 pub(super) fn user_files() -> Vec<PathBuf> {
-    let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
-    let default = std::env::home_dir().map(|home| home.join(".kube/config"));
-    let files = std::env::split_paths(&listed).chain(default);
-    files.filter(|path| !path.as_os_str().is_empty()).collect()
+    let mut files = paths_in_variable("KUBECONFIG");
+    files.extend(std::env::home_dir().map(|home| home.join(".kube/config")));
+    files
 }
 
 /// Returns the first file of `KUBECONFIG` that no cluster of skiff maintains, or else `~/.kube/config`.
@@ -266,12 +265,7 @@ pub(super) fn merge(old: &str, entries: &[Entry; 3], select: Select) -> Result<M
             "{list} is not a list"
         );
         let position = items.iter().position(|item| item["name"] == new["name"]);
-        text = put_item(
-            &text,
-            list,
-            position,
-            &serde_saphyr::to_string_with_options(&entry, unfolded())?,
-        );
+        text = put_item(&text, list, position, &render(&entry)?);
         match position {
             Some(position) => items[position] = entry,
             None => items.insert(0, entry),
@@ -301,13 +295,10 @@ fn leads_nowhere(config: &Value, context: &Value) -> bool {
     })
 }
 
-pub(super) fn render(config: &Value) -> Result<String> {
-    Ok(serde_saphyr::to_string_with_options(config, unfolded())?)
-}
-
-/// Returns options that keep long strings on one line, because folding would put spaces into base64.
-fn unfolded() -> serde_saphyr::SerializerOptions {
-    serde_saphyr::ser_options! { prefer_block_scalars: false }
+/// Writes YAML with long strings on one line, because folding would put spaces into base64.
+pub(super) fn render(value: &Value) -> Result<String> {
+    let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
+    Ok(serde_saphyr::to_string_with_options(value, options)?)
 }
 
 #[cfg(test)]

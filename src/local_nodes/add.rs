@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use skiff_support::AtomicFile;
 
 use crate::{
-    paths::{Paths, if_present, names},
+    paths::{Paths, names, read_if_present},
     topology::{Layout, Node, NodeId},
 };
 
@@ -39,8 +39,7 @@ pub(super) fn finish(cluster: &Paths, started: &[Node]) -> Result<()> {
 }
 
 fn unfinished(cluster: &Paths) -> Result<Option<NodeId>> {
-    let mark = cluster.run.join(names::ADDED_NODE);
-    let text = if_present(fs::read_to_string(&mark)).with_context(|| format!("read {mark:?}"))?;
+    let text = read_if_present(&cluster.run.join(names::ADDED_NODE))?;
     // A power loss may leave the mark empty, and the next `skiff up` starts all nodes anyway.
     Ok(text.and_then(|text| text.parse().ok()).map(NodeId))
 }

@@ -91,25 +91,19 @@ pub struct Launch {
 impl Launch {
     /// Starts the monitor of a server and an agent.
     pub fn node(paths: &Paths, settings: &Settings) -> Result<Self> {
-        Self::spawn(
-            paths,
-            "monitor",
-            "server",
-            own_command(paths).arg("monitor").args(settings.arguments()),
-        )
+        let mut command = own_command(paths);
+        command.arg("monitor").args(settings.arguments());
+        Self::spawn(paths, "monitor", "server", command)
     }
 
     /// Starts the monitor of the switch.
     pub fn switch(paths: &Paths) -> Result<Self> {
-        Self::spawn(
-            paths,
-            SWITCH_MONITOR,
-            SWITCH,
-            own_command(paths).args(["node", SWITCH_MONITOR]),
-        )
+        let mut command = own_command(paths);
+        command.args(["node", SWITCH_MONITOR]);
+        Self::spawn(paths, SWITCH_MONITOR, SWITCH, command)
     }
 
-    fn spawn(paths: &Paths, role: &'static str, child: &'static str, command: &mut Command) -> Result<Self> {
+    fn spawn(paths: &Paths, role: &'static str, child: &'static str, mut command: Command) -> Result<Self> {
         let log = open_log(paths, role)?;
         log.lock_shared().context("lock the monitor's log")?;
         let mut monitor = command
@@ -119,7 +113,7 @@ impl Launch {
             .stderr(log)
             .spawn()
             .context("start the monitor")?;
-        let process = Process::of(monitor.id().cast_signed());
+        let process = Process::of_child(&monitor);
         if let Some(process) = process {
             process.save(&process::file(&paths.run, role))?;
         }

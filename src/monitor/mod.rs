@@ -123,12 +123,8 @@ fn supervise(
     let _ = nix::unistd::setsid();
     Process::record_current(&paths.run, role)?;
 
-    let signals = SigSet::from_iter([Signal::SIGTERM, Signal::SIGINT, Signal::SIGCHLD]);
-    signals.thread_block()?;
-    let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-    crate::paths::remove_stale(&notify_path);
-    let notify = UnixDatagram::bind(&notify_path).with_context(|| format!("listen on {notify_path:?}"))?;
-    notify.set_nonblocking(true)?;
+    let signals = block_signals(&[Signal::SIGTERM, Signal::SIGINT, Signal::SIGCHLD])?;
+    let notify = notify::listen(&notify_path)?;
 
     let [mut agent, mut server] = adopt();
     if let Some(server) = &mut server {
@@ -199,6 +195,13 @@ fn supervise(
     Ok(())
 }
 
+/// Blocks these signals, and returns the descriptor from which they are read instead.
+fn block_signals(signals: &[Signal]) -> nix::Result<SignalFd> {
+    let set = SigSet::from_iter(signals.iter().copied());
+    set.thread_block()?;
+    SignalFd::with_flags(&set, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)
+}
+
 impl Child {
     /// Adopts the child that a previous monitor started, if it still runs.
     fn adopt(paths: &Paths, role: &'static str, arguments: Vec<String>) -> Self {
@@ -223,7 +226,7 @@ impl Child {
         }
     }
 
-    fn start_if_due(&mut self, paths: &Paths, notify: &PathBuf, kept: &FdStore) -> Result<()> {
+    fn start_if_due(&mut self, paths: &Paths, notify: &Path, kept: &FdStore) -> Result<()> {
         if self.running.is_some() || self.start_at.is_none_or(|at| at > Instant::now()) {
             return Ok(());
         }
@@ -234,36 +237,18 @@ impl Child {
         } else {
             Command::new(program)
         };
-        if !kept.is_empty() {
-            command = with_listen_fds(&command, kept);
-        }
-        command
-            .args([
-                "--data-dir".as_ref(),
-                paths.data.as_os_str(),
-                "--run-dir".as_ref(),
-                paths.run.as_os_str(),
-            ])
-            .arg(self.role)
-            .args(&self.arguments)
-            .env("NOTIFY_SOCKET", notify)
-            .env(retired::VARIABLE, "1")
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log);
-        let descriptors: Vec<_> = kept.values().map(|(_, kept)| kept.as_fd()).collect();
-        let child = skiff_sys::process::spawn_with(command, &descriptors)
-            .with_context(|| format!("start the {}", self.role))?;
-        let process = Process::of(child.id() as i32);
+        command.arg("--data-dir").arg(&paths.data);
+        command.arg("--run-dir").arg(&paths.run);
+        command.arg(self.role).args(&self.arguments);
+        let child = spawn_child(command, notify, kept, Some(log));
+        let child = child.with_context(|| format!("start the {}", self.role))?;
+        let process = Process::of_child(&child);
         if let Some(process) = process
             && let Err(error) = process.save(&process::file(&paths.run, self.role))
         {
             // The child also records itself, and exits if it cannot.
-            log_error(&format!(
-                "process {} of the {}: {error:#}",
-                process.pid(),
-                self.role
-            ));
+            let pid = process.pid();
+            log_error(&format!("process {pid} of the {}: {error:#}", self.role));
         }
         self.running = process.and_then(|p| Some((p, p.pidfd()?)));
         self.started = Instant::now();
@@ -304,6 +289,25 @@ impl Child {
 
 /// Stored file descriptors with their names, by number.
 type FdStore = BTreeMap<RawFd, (String, OwnedFd)>;
+
+/// Starts a child that reports to the socket `notify`, may retire, and inherits the `kept` descriptors.
+/// Without a `log`, it has this process's streams.
+fn spawn_child(
+    mut command: Command,
+    notify: &Path,
+    kept: &FdStore,
+    log: Option<File>,
+) -> io::Result<std::process::Child> {
+    if !kept.is_empty() {
+        command = with_listen_fds(&command, kept);
+    }
+    command.env("NOTIFY_SOCKET", notify).env(retired::VARIABLE, "1");
+    if let Some(log) = log {
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+    }
+    let descriptors: Vec<_> = kept.values().map(|(_, kept)| kept.as_fd()).collect();
+    skiff_sys::process::spawn_with(command, &descriptors)
+}
 
 /// Wraps a command with the environment of sd_listen_fds(3). A shell sets `LISTEN_PID`, because only the
 /// process itself knows its PID.
@@ -351,19 +355,12 @@ fn wait(
         PollFd::new(signals, PollFlags::IN),
         PollFd::new(notify, PollFlags::IN),
     ];
-    fds.extend(
-        children
-            .iter()
-            .filter_map(|c| c.running.as_ref())
-            .map(|(_, fd)| PollFd::new(fd, PollFlags::IN)),
-    );
+    let running = children.iter().filter_map(|child| child.running.as_ref());
+    fds.extend(running.map(|(_, fd)| PollFd::new(fd, PollFlags::IN)));
     let others = fds.len();
     fds.extend(kept.values().map(|(_, fd)| PollFd::new(fd, PollFlags::empty())));
-    let due = children
-        .iter()
-        .filter(|c| c.running.is_none())
-        .filter_map(|c| c.start_at)
-        .min();
+    let stopped = children.iter().filter(|child| child.running.is_none());
+    let due = stopped.filter_map(|child| child.start_at).min();
     let left = due.map_or(LOG_CHECK_INTERVAL, |at| {
         at.saturating_duration_since(Instant::now()) + Duration::from_millis(1)
     });
@@ -400,11 +397,7 @@ fn wait(
 
 fn reap() {
     use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-    while let Ok(status) = waitpid(None, Some(WaitPidFlag::WNOHANG)) {
-        if status == WaitStatus::StillAlive {
-            break;
-        }
-    }
+    while waitpid(None, Some(WaitPidFlag::WNOHANG)).is_ok_and(|status| status != WaitStatus::StillAlive) {}
 }
 
 /// Writes to the monitor's log, and ignores errors: its disk may be the full one. A support bundle selects
@@ -453,7 +446,7 @@ pub fn last_line(paths: &Paths, role: &str) -> String {
         .map_or_else(|| format!("see {}", log.display()), str::to_owned)
 }
 
-/// The server's certificate authority must exist before the agent's kubeconfig can be written.
+/// Writes the agent's kubeconfig before a monitor starts, and the cluster's keys if there are none yet.
 pub fn prepare(paths: &Paths, settings: &Settings, node: &str) -> Result<()> {
     let address = std::net::SocketAddr::new(settings.server.listen, settings.server.port);
     crate::join::join_local(paths, &local_server::local_url(address), node)

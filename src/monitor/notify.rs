@@ -7,6 +7,7 @@ use std::{
     path::Path,
 };
 
+use anyhow::Context as _;
 use skiff_node_agent::sockets;
 
 /// Sends `READY=1` to the supervisor, if it listens.
@@ -29,7 +30,7 @@ pub fn send(text: &str) -> io::Result<()> {
 
 /// Returns a socket connected to `$NOTIFY_SOCKET`, if that is set.
 pub fn socket() -> io::Result<Option<UnixDatagram>> {
-    let Some(path) = std::env::var_os("NOTIFY_SOCKET").filter(|p| !p.is_empty()) else {
+    let Some(path) = crate::paths::non_empty_variable("NOTIFY_SOCKET") else {
         return Ok(None);
     };
     let socket = UnixDatagram::unbound()?;
@@ -62,6 +63,14 @@ pub fn forward(message: Message) -> io::Result<()> {
         status(&text)?;
     }
     if message.is_ready { ready() } else { Ok(()) }
+}
+
+/// Binds the socket on which a supervisor receives the messages of its children. It does not block.
+pub fn listen(path: &Path) -> anyhow::Result<UnixDatagram> {
+    crate::paths::remove_stale(path);
+    let socket = UnixDatagram::bind(path).with_context(|| format!("listen on {path:?}"))?;
+    socket.set_nonblocking(true)?;
+    Ok(socket)
 }
 
 /// Receives the next message. It takes one file descriptor per message, as the agent sends them.

@@ -126,11 +126,7 @@ fn can_create_scope(more: &[&str]) -> bool {
         .spawn();
     // Without systemd-run there are no scopes.
     let Ok(mut child) = child else { return false };
-    let running = i32::try_from(child.id()).ok().and_then(Process::of);
-    let ended = running
-        .and_then(Process::pidfd)
-        .is_none_or(|fd| process::wait_readable(&fd, MANAGER_TIMEOUT));
-    if !ended {
+    if Process::of_child(&child).is_some_and(|running| !running.wait(MANAGER_TIMEOUT)) {
         // The call fails if the program has just exited.
         let _ = child.kill();
     }

@@ -4,23 +4,13 @@
 //! This process therefore exits in the agent's place. It passes notifications on, because systemd accepts
 //! only those of the main process.
 
-use std::{
-    os::{
-        fd::{AsFd as _, AsRawFd as _},
-        unix::{net::UnixDatagram, process::ExitStatusExt as _},
-    },
-    path::Path,
-    process::{Child, Command},
-};
+use std::{os::fd::AsRawFd as _, path::Path, process::Command};
 
 use anyhow::{Context as _, Result};
-use nix::sys::{
-    signal::{SigSet, Signal},
-    signalfd::{SfdFlags, SignalFd},
-};
+use nix::sys::signal::Signal;
 use rustix::event::{PollFd, PollFlags, poll};
 
-use super::{CHILD_STOP_TIMEOUT, FdStore, max_stored_fds, notify, retired, with_listen_fds};
+use super::{CHILD_STOP_TIMEOUT, FdStore, block_signals, max_stored_fds, notify, retired, spawn_child};
 use crate::{
     paths::Paths,
     process::{self, Process},
@@ -56,17 +46,16 @@ pub fn run(paths: &Paths, started: impl FnOnce()) -> Result<i32> {
     for orphan in process::running(run, ROLE).filter(|agent| agent.notifies(&socket_path)) {
         retired::retire(run, ROLE, orphan);
     }
-    crate::paths::remove_stale(&socket_path);
-    let socket = UnixDatagram::bind(&socket_path).with_context(|| format!("listen on {socket_path:?}"))?;
-    socket.set_nonblocking(true)?;
-    let signals = SigSet::from_iter([Signal::SIGTERM, Signal::SIGINT, Signal::SIGPWR, Signal::SIGCHLD]);
-    signals.thread_block()?;
-    let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-    let mut child = spawn(&socket_path, stored).context("start the agent")?;
+    let signals = block_signals(&[Signal::SIGTERM, Signal::SIGINT, Signal::SIGPWR, Signal::SIGCHLD])?;
+    let socket = notify::listen(&socket_path)?;
+    let mut command = Command::new(process::own_program());
+    command.args(std::env::args_os().skip(1));
+    let mut child = spawn_child(command, &socket_path, &stored, None).context("start the agent")?;
+    drop(stored);
     started();
     // A failure only costs memory.
     let _ = skiff_sys::process::forget_unused_pages();
-    while let Some(agent) = Process::of(child.id().cast_signed()) {
+    while let Some(agent) = Process::of_child(&child) {
         if retired::has_left(run, ROLE, agent) && agent.is_alive() {
             return Ok(0);
         }
@@ -98,23 +87,7 @@ pub fn run(paths: &Paths, started: impl FnOnce()) -> Result<i32> {
             }
         }
     }
-    let status = child.wait().context("wait for the agent")?;
-    Ok(status
-        .code()
-        .unwrap_or_else(|| 128 + status.signal().unwrap_or(0)))
-}
-
-fn spawn(notify_socket: &Path, stored: FdStore) -> std::io::Result<Child> {
-    let mut command = Command::new(process::own_program());
-    command
-        .args(std::env::args_os().skip(1))
-        .env("NOTIFY_SOCKET", notify_socket)
-        .env(retired::VARIABLE, "1");
-    if !stored.is_empty() {
-        command = with_listen_fds(&command, &stored);
-    }
-    let descriptors: Vec<_> = stored.values().map(|(_, fd)| fd.as_fd()).collect();
-    skiff_sys::process::spawn_with(command, &descriptors)
+    Ok(process::exit_code(child.wait().context("wait for the agent")?))
 }
 
 /// Whether another agent will follow. systemd sends the same signal for a stop and for a restart.

@@ -1,7 +1,7 @@
 //! The place and size of the image cache. They come from the environment and are no settings of a cluster,
 //! because all local clusters of a user share the cache.
 
-use std::{env, os::unix::fs::MetadataExt as _, path::PathBuf};
+use std::{os::unix::fs::MetadataExt as _, path::PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use skiff_formats::quantity::Quantity;
@@ -9,7 +9,7 @@ use skiff_image::UserCache;
 
 use crate::{
     output::{amount, say},
-    paths::{check_writable, xdg_dir},
+    paths::{check_writable, non_empty_variable, xdg_dir},
 };
 
 const DIR_VARIABLE: &str = "SKIFF_IMAGE_CACHE_DIR";
@@ -20,14 +20,13 @@ const MIN_LIMIT: u64 = 1_000_000;
 
 /// Returns the user's cache; `None` if it is turned off or has no place.
 pub fn from_environment() -> Result<Option<UserCache>> {
-    let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
-    let limit = match variable(SIZE_VARIABLE) {
+    let limit = match non_empty_variable(SIZE_VARIABLE) {
         Some(text) => text.to_str().and_then(parse_limit).with_context(|| {
             format!("{SIZE_VARIABLE} is {text:?}: give a size such as 500Mi or 20Gi, or 0 for no cache")
         })?,
         None => DEFAULT_LIMIT,
     };
-    let given = variable(DIR_VARIABLE).map(PathBuf::from);
+    let given = non_empty_variable(DIR_VARIABLE).map(PathBuf::from);
     if let Some(dir) = &given {
         // Background processes run in another working directory.
         ensure!(

@@ -70,8 +70,7 @@ impl Paths {
 
     /// Returns the cluster's name for `kind`, if `kind create` has made it.
     pub fn kind_name(&self) -> Result<Option<String>> {
-        let file = self.data.join(names::KIND);
-        if_present(std::fs::read_to_string(&file)).with_context(|| format!("read {file:?}"))
+        read_if_present(&self.data.join(names::KIND))
     }
 
     pub fn check_run_dir_length(&self) -> Result<()> {
@@ -112,10 +111,8 @@ impl Paths {
         let uid = nix::unistd::getuid().as_raw();
         // A directory that cannot be inspected does not exist yet, or cannot be used by this user at all.
         let trusted = [0, uid, self.data.metadata().map_or(uid, |found| found.uid())];
-        for found in [self.run.symlink_metadata(), self.run.metadata()]
-            .into_iter()
-            .flatten()
-        {
+        let link_and_target = [self.run.symlink_metadata(), self.run.metadata()];
+        for found in link_and_target.into_iter().flatten() {
             ensure!(
                 trusted.contains(&found.uid()),
                 "{:?} belongs to user {}, not to you (user {uid}): give another --run-dir",
@@ -171,23 +168,17 @@ impl Paths {
     pub fn create(&self) -> Result<()> {
         self.check_creatable()?;
         for dir in [&self.data, &self.run, &self.logs()] {
-            std::fs::DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(dir)
-                .with_context(|| format!("create {dir:?}"))?;
+            create_private_dir(dir).with_context(|| format!("create {dir:?}"))?;
             // Another user may have created the directory since the check.
             check_owner(dir)?;
             skiff_support::inheritance::clear(dir)
                 .with_context(|| format!("remove the default ACL and the setgid bit of {dir:?}"))?;
         }
         // Whoever can read the data directory can hold the cluster's lock. Some file systems have no modes.
-        let data = self
-            .data
-            .metadata()
-            .with_context(|| format!("inspect {:?}", self.data))?;
-        if data.mode() & 0o044 != 0 {
-            let _ = std::fs::set_permissions(&self.data, PermissionsExt::from_mode(data.mode() & 0o7733));
+        let found = self.data.metadata();
+        let mode = found.with_context(|| format!("inspect {:?}", self.data))?.mode();
+        if mode & 0o044 != 0 {
+            let _ = std::fs::set_permissions(&self.data, PermissionsExt::from_mode(mode & 0o7733));
         }
         locator().claim(self)
     }
@@ -221,10 +212,8 @@ impl Paths {
 
     /// Returns the base directory: the data directory of the unnamed cluster beside this one.
     pub fn base(&self) -> &Path {
-        self.name
-            .as_ref()
-            .and(named::base(&self.data))
-            .unwrap_or(&self.data)
+        let base = self.name().and(named::base(&self.data));
+        base.unwrap_or(&self.data)
     }
 
     /// Returns the flags that select these directories, each after a space. With `is_base_implied`, a command
@@ -268,10 +257,8 @@ impl Paths {
     /// Whether this machine has joined a cluster as a node, and has no server of it.
     pub fn is_node_only(&self) -> bool {
         // A server that has lost its key is still a server, and so is the first of several local nodes.
-        let is_server = self.ca_key().exists()
-            || ["store", names::LAYOUT]
-                .iter()
-                .any(|name| self.data.join(name).exists());
+        let has = |name| self.data.join(name).exists();
+        let is_server = self.ca_key().exists() || has("store") || has(names::LAYOUT);
         self.node_kubeconfig().exists() && !is_server
     }
 
@@ -329,6 +316,21 @@ pub fn exists(path: &Path) -> Result<bool> {
     Ok(found.is_some())
 }
 
+/// Returns the text of a file; `None` if it does not exist.
+pub fn read_if_present(file: &Path) -> Result<Option<String>> {
+    if_present(std::fs::read_to_string(file)).with_context(|| format!("read {file:?}"))
+}
+
+/// Creates a directory and its missing parents, for this user only.
+pub fn create_private_dir(dir: &Path) -> std::io::Result<()> {
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)
+}
+
+/// Returns the path itself if it exists, or else its nearest ancestor that does.
+pub fn nearest_existing(path: &Path) -> &Path {
+    path.ancestors().find(|it| it.exists()).unwrap_or(Path::new("."))
+}
+
 /// Returns the entries of a directory; none if it does not exist.
 pub fn list(dir: &Path) -> Result<Vec<std::fs::DirEntry>> {
     let listed = if_present(std::fs::read_dir(dir).and_then(Iterator::collect));
@@ -375,12 +377,19 @@ pub fn is_skiff(program: &Path) -> bool {
 
 /// Returns an XDG base directory: the variable's value, or `default` in the home directory.
 pub fn xdg_dir(variable: &str, default: &str) -> Option<PathBuf> {
-    let named = |variable| {
-        std::env::var_os(variable)
-            .filter(|value| !value.is_empty())
-            .map(PathBuf::from)
-    };
-    named(variable).or_else(|| Some(named("HOME")?.join(default)))
+    let dir = |name| non_empty_variable(name).map(PathBuf::from);
+    dir(variable).or_else(|| Some(dir("HOME")?.join(default)))
+}
+
+/// Returns the value of an environment variable. An empty one counts as not set.
+pub fn non_empty_variable(name: &str) -> Option<OsString> {
+    std::env::var_os(name).filter(|value| !value.is_empty())
+}
+
+/// Returns the paths in an environment variable such as `KUBECONFIG`, without the empty ones.
+pub fn paths_in_variable(name: &str) -> Vec<PathBuf> {
+    let list = std::env::var_os(name).unwrap_or_default();
+    Vec::from_iter(std::env::split_paths(&list).filter(|path| !path.as_os_str().is_empty()))
 }
 
 /// Returns this user's runtime directory, which lasts until a reboot. After `su` or `sudo -u` and in cron
@@ -395,16 +404,11 @@ pub fn runtime_dir() -> Option<PathBuf> {
 /// cluster that was started without it, for example at boot, continues in `/tmp` and must be found there.
 fn locator() -> RunDirLocator {
     let uid = nix::unistd::getuid().as_raw();
-    let defaults = match uid {
-        0 => vec!["/run/skiff".into()],
-        _ => {
-            let sessions = runtime_dir().map(|dir| dir.join("skiff"));
-            sessions
-                .into_iter()
-                .chain([format!("/tmp/skiff-{uid}").into()])
-                .collect()
-        }
-    };
+    let mut defaults = vec!["/run/skiff".into()];
+    if uid != 0 {
+        defaults = Vec::from_iter(runtime_dir().map(|dir| dir.join("skiff")));
+        defaults.push(format!("/tmp/skiff-{uid}").into());
+    }
     RunDirLocator { uid, defaults }
 }
 
@@ -443,10 +447,7 @@ fn check_owner(dir: &Path) -> Result<()> {
 /// Fails unless this user can write in a directory, or create it.
 pub fn check_writable(dir: &Path) -> Result<()> {
     // An ancestor that cannot be inspected is below one that denies access.
-    let nearest = dir
-        .ancestors()
-        .find(|path| path.exists())
-        .unwrap_or(Path::new("."));
+    let nearest = nearest_existing(dir);
     ensure!(nearest.is_dir(), "{nearest:?} is not a directory");
     let access = nix::unistd::AccessFlags::W_OK | nix::unistd::AccessFlags::X_OK;
     nix::unistd::access(nearest, access).with_context(|| format!("cannot write to {nearest:?}"))

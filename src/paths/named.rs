@@ -15,6 +15,12 @@ pub fn base(data: &Path) -> Option<&Path> {
     data.parent().filter(|parent| parent.ends_with(DIR))?.parent()
 }
 
+/// Returns the data directories of the named clusters, and then that of the unnamed one.
+pub fn all_data_dirs(base: &Path) -> impl Iterator<Item = PathBuf> {
+    let named = names(base).into_iter().map(|name| data_dir(base, &name));
+    named.chain([base.to_owned()])
+}
+
 /// Removes the directory of the named clusters if none is left.
 pub fn remove_if_empty(base: &Path) {
     // The directory stays while it has a cluster.

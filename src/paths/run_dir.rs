@@ -14,8 +14,7 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use skiff_support::remedy;
-use skiff_support::versioned::Format;
+use skiff_support::{remedy, versioned::Format};
 
 use super::{MAX_RUN_DIR_BYTES, Paths, entries, if_present, is_same, list, real};
 use crate::process::{self, Process};
@@ -69,20 +68,12 @@ impl RunDirLocator {
             return recorded(data).filter(|run| is_same(run, &given)).unwrap_or(given);
         }
         let known = self.known(data);
-        let with = |wanted| {
-            known
-                .iter()
-                .find(|(_, usage)| *usage == wanted)
-                .map(|(run, _)| run.clone())
-        };
-        let found = with(Usage::Active).or_else(|| with(Usage::Idle));
-        found.unwrap_or_else(|| {
-            if is_default {
-                self.defaults[0].clone()
-            } else {
-                self.derived(data)
-            }
-        })
+        let with = |wanted| known.iter().find(|(_, usage)| *usage == wanted);
+        match with(Usage::Active).or(with(Usage::Idle)) {
+            Some((run, _)) => run.clone(),
+            None if is_default => self.defaults[0].clone(),
+            None => self.derived(data),
+        }
     }
 
     /// Returns the first default that is short enough with a hash of `data` added.

@@ -14,7 +14,7 @@ use super::{
     layer::entries,
 };
 
-/// What becomes of a cluster that has been open without `--lan`.
+/// The decision on a cluster that has been open without `--lan`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transition {
     Closes,
@@ -26,13 +26,12 @@ impl Transition {
     /// Decides from the settings that the user has `chosen`, and only then asks for other machines.
     pub(super) fn decide(chosen: &Layer, has_other_machines: impl FnOnce() -> Result<bool>) -> Result<Self> {
         if entries(chosen).any(|(key, entry)| key.opens(entry) || key.names_this_machine(entry)) {
-            return Ok(Self::KeepsAddress);
-        }
-        Ok(if has_other_machines()? {
-            Self::KeepsMachines
+            Ok(Self::KeepsAddress)
+        } else if has_other_machines()? {
+            Ok(Self::KeepsMachines)
         } else {
-            Self::Closes
-        })
+            Ok(Self::Closes)
+        }
     }
 
     /// Returns the line that tells the user.
@@ -54,11 +53,8 @@ impl Transition {
 
 /// Returns the default of `local-only` under `skiff up`.
 pub(super) fn closed_by_default() -> Layer {
-    [(
-        LOCAL_ONLY.to_owned(),
-        Entry::new(["true".to_owned()], Source::Default),
-    )]
-    .into()
+    let entry = Entry::new(["true".to_owned()], Source::Default);
+    [(LOCAL_ONLY.to_owned(), entry)].into()
 }
 
 /// Returns the entry of `--lan`.

@@ -34,11 +34,7 @@ impl FixedSettings {
     pub fn check(args: &ServerArgs, data: &Path) -> Result<Self> {
         let first = Self::read(data)?;
         let known = first.clone().unwrap_or_else(|| Self::proposed(args, data));
-        let now = Self {
-            cluster_cidr: args.cluster_cidr.map_or(known.cluster_cidr, |cidr| cidr.trunc()),
-            service_cidr: args.service_cidr.map_or(known.service_cidr, |cidr| cidr.trunc()),
-            cluster_domain: args.cluster_domain.clone().unwrap_or(known.cluster_domain),
-        };
+        let now = known.overridden_by(args);
         now.validate()?;
         if let Some(mask) = args.node_cidr_mask_size {
             PodRange::new(&now.cluster_cidr.to_string(), mask)
@@ -74,6 +70,15 @@ impl FixedSettings {
         }
         now.record(data)?;
         Ok(now)
+    }
+
+    /// Returns these settings with the values that the flags give.
+    fn overridden_by(&self, args: &ServerArgs) -> Self {
+        Self {
+            cluster_cidr: args.cluster_cidr.map_or(self.cluster_cidr, |cidr| cidr.trunc()),
+            service_cidr: args.service_cidr.map_or(self.service_cidr, |cidr| cidr.trunc()),
+            cluster_domain: args.cluster_domain.clone().unwrap_or(self.cluster_domain.clone()),
+        }
     }
 
     /// Returns the flags of the settings in which `other` differs.
@@ -123,11 +128,7 @@ impl FixedSettings {
     }
 
     fn validate(&self) -> Result<()> {
-        let Self {
-            cluster_cidr,
-            service_cidr,
-            ..
-        } = self;
+        let (cluster_cidr, service_cidr) = (&self.cluster_cidr, &self.service_cidr);
         ensure!(
             cluster_cidr.v4.prefix_len() <= 24,
             "--cluster-cidr {cluster_cidr} is smaller than one node's /24"
@@ -176,18 +177,8 @@ impl FixedSettings {
 
     /// Fails if an agent's flags differ from its server's settings.
     pub fn check_agent_args(&self, args: &ServerArgs) -> Result<()> {
-        let agrees = args
-            .cluster_cidr
-            .is_none_or(|cidr| cidr.trunc() == self.cluster_cidr)
-            && args
-                .service_cidr
-                .is_none_or(|cidr| cidr.trunc() == self.service_cidr)
-            && args
-                .cluster_domain
-                .as_ref()
-                .is_none_or(|domain| *domain == self.cluster_domain);
         ensure!(
-            agrees,
+            self.overridden_by(args) == *self,
             "the server has --cluster-cidr {} --service-cidr {} --cluster-domain {}: leave these options out, the agent \
              learns them when it joins",
             self.cluster_cidr,

@@ -47,22 +47,15 @@ impl<T: Args> Args for Flags<T> {
     fn augment_args(command: Command) -> Command {
         let first = command.get_arguments().count();
         let mut positions = 0..;
+        let mut can_close = false;
         let command = T::augment_args(command).mut_args(|arg| {
-            if positions.next() >= Some(first) {
-                arg.requires(clap::builder::Resettable::Reset)
-            } else {
-                arg
+            if positions.next() < Some(first) {
+                return arg;
             }
+            can_close |= arg.get_long() == Some(LOCAL_ONLY);
+            arg.requires(clap::builder::Resettable::Reset)
         });
-        let can_close = command
-            .get_arguments()
-            .skip(first)
-            .any(|arg| arg.get_long() == Some(LOCAL_ONLY));
-        if can_close {
-            command.arg(lan_flag())
-        } else {
-            command
-        }
+        command.args(can_close.then(lan_flag))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -251,23 +244,16 @@ impl GivenSettings {
         config: &ConfigFile,
         is_shared: bool,
     ) -> Result<Self> {
-        let has_flag = |key: &&Key| {
-            command
-                .get_arguments()
-                .any(|arg| arg.get_long() == Some(&key.name))
-        };
+        let flags = Vec::from_iter(command.get_arguments().filter_map(Arg::get_long));
+        let has_flag = |key: &&Key| flags.contains(&key.name.as_str());
         let mut given = Self {
             command: command.get_bin_name().unwrap_or(command.get_name()).to_owned(),
             scope: Key::all().iter().filter(has_flag).collect(),
             flags: layer::from_matches(matches, Path::new(""))?,
             ..Self::default()
         };
-        for name in matches
-            .try_get_many::<String>("unset")
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
+        let unset = matches.try_get_many::<String>("unset");
+        for name in unset.into_iter().flatten().flatten() {
             given.unset.push(given.remembered_key(name)?);
         }
         given.read_file(config, is_shared)?;
@@ -370,11 +356,8 @@ impl GivenSettings {
     /// starts.
     pub fn mask_token(&self) {
         // Anything without the separator is not a secret, and could match other arguments.
-        if let Some(token) = self
-            .flags
-            .get("token")
-            .and_then(|entry| entry.values.first())
-            .filter(|token| token.contains("::"))
+        if let Some(token) = self.flags.get("token").and_then(|entry| entry.values.first())
+            && token.contains("::")
             && let Err(error) = skiff_sys::title::mask(token)
         {
             eprintln!("skiff: cannot hide --token from `ps` ({error}); use --token-file");

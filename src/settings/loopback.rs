@@ -5,64 +5,35 @@ use std::net::IpAddr;
 use anyhow::{Result, anyhow, ensure};
 use skiff_node_agent::LoopbackConfig;
 
-use super::{Egress, NodeArgs, ServerArgs, Settings};
-
-/// Fails for the first of these flags that opens a port to the network.
-fn refuse_open<const N: usize>(flags: [(&str, bool); N]) -> Result<()> {
-    match flags.into_iter().find(|(_, is_open)| *is_open) {
-        Some((flag, _)) => Err(needs_lan(flag)),
-        None => Ok(()),
-    }
-}
+use super::{Egress, NodeArgs, Settings, layer::entries};
 
 /// Returns the error for a flag that cannot work in a closed cluster.
-pub(super) fn needs_lan(flag: &str) -> anyhow::Error {
-    anyhow!("{flag} is for other machines, but the cluster is closed to the network; pass --lan to open it")
-}
-
-fn is_open(address: Option<IpAddr>) -> bool {
-    address.is_some_and(|address| !address.is_loopback())
+pub(super) fn needs_lan(name: &str) -> anyhow::Error {
+    anyhow!("--{name} is for other machines, but the cluster is closed to the network; pass --lan to open it")
 }
 
 impl Settings {
     /// Refuses the settings that contradict `--local-only` or `--host-loopback-port`.
     pub(super) fn check_loopback(&self) -> Result<()> {
-        self.node.check_loopback()?;
-        if self.node.local_only {
-            self.server.check_local_only()?;
+        ensure!(
+            self.node.host_loopback_port.is_empty()
+                || matches!(self.node.egress, Egress::Auto | Egress::Sockets),
+            "--host-loopback-port needs --egress sockets or auto"
+        );
+        if !self.node.local_only {
+            return Ok(());
+        }
+        for (key, entry) in entries(&self.layer()) {
+            // These two are meant for other machines, but open no port to them.
+            if key.opens(entry) && !["advertise", "expose-registry"].contains(&key.name.as_str()) {
+                return Err(needs_lan(&key.name));
+            }
         }
         Ok(())
     }
 }
 
-impl ServerArgs {
-    /// Refuses the settings that contradict `--local-only`.
-    fn check_local_only(&self) -> Result<()> {
-        refuse_open([
-            ("--listen", is_open(Some(self.listen))),
-            ("--virtual-ip", self.virtual_ip.is_some()),
-            ("--load-balancer-pool", self.load_balancer_pool.is_some()),
-        ])
-    }
-}
-
 impl NodeArgs {
-    /// Refuses the settings that contradict `--local-only` or `--host-loopback-port`.
-    fn check_loopback(&self) -> Result<()> {
-        ensure!(
-            self.host_loopback_port.is_empty() || matches!(self.egress, Egress::Auto | Egress::Sockets),
-            "--host-loopback-port needs --egress sockets or auto"
-        );
-        if !self.local_only {
-            return Ok(());
-        }
-        refuse_open([
-            ("--node-port-address", self.loopback_address().is_none()),
-            ("--ingress-address", is_open(self.ingress.config().address)),
-            ("--kubelet-address", is_open(self.kubelet.config().address)),
-        ])
-    }
-
     /// Returns the first address of the node ports, if they listen only on loopback.
     pub fn loopback_address(&self) -> Option<IpAddr> {
         let addresses = &self.node_port_address;

@@ -4,10 +4,7 @@
 //! comes before a file that says nothing new: one that still has the value which a flag overrode.
 
 use anyhow::{Result, anyhow};
-use clap::{
-    FromArgMatches as _,
-    error::{ContextKind, ContextValue},
-};
+use clap::{FromArgMatches as _, error::ContextKind};
 
 use super::{
     Entry, GivenSettings, Key, Layer, Part, Settings, Source, arguments, exposure, key::Need, layer::entries,
@@ -149,14 +146,11 @@ fn blame(error: clap::Error, given: &GivenSettings, chosen: &Layer) -> anyhow::E
         fresh.retain(|_, entry| !entry.is_remembered);
         Settings::from_arguments(arguments(&fresh, |_| true)).is_ok()
     };
-    let culprit = match error.get(ContextKind::InvalidArg) {
-        Some(ContextValue::String(usage)) => usage
-            .trim_start_matches('-')
-            .split(' ')
-            .next()
-            .and_then(|name| chosen.get(name)),
-        _ => None,
-    };
+    let usage = error
+        .get(ContextKind::InvalidArg)
+        .map_or_default(ToString::to_string);
+    let name = usage.trim_start_matches('-').split(' ').next();
+    let culprit = name.and_then(|name| chosen.get(name));
     match culprit {
         Some(Entry { line: Some(line), .. }) => {
             anyhow!("configuration file {:?}: line {line}: {reason}", given.file_path)

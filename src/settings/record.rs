@@ -134,23 +134,11 @@ impl Record {
                 let entry = portable(key, entry, paths.name().is_some(), is_closed)?;
                 Some((key.name.clone(), entry))
             });
-            let own = entries(&record.settings).filter(|(key, entry)| key.is_remembered(entry));
-            let own = own.map(|(key, entry)| {
-                (
-                    key.name.clone(),
-                    Entry {
-                        is_remembered: false,
-                        ..entry.clone()
-                    },
-                )
-            });
-            restored = merge(
-                &GivenSettings::from_layer(own.collect()),
-                &portable.collect(),
-                Recall::Remembered,
-                &Layer::new(),
-            )?
-            .chosen;
+            let mut own = record.settings.clone();
+            own.retain(|name, entry| Key::named(name).is_some_and(|key| key.is_remembered(entry)));
+            own.values_mut().for_each(|entry| entry.is_remembered = false);
+            let own = GivenSettings::from_layer(own);
+            restored = merge(&own, &portable.collect(), Recall::Remembered, &Layer::new())?.chosen;
             record.settings.extend(restored.clone());
             // A cluster that was closed by default must not be taken for one that has been open so far.
             if let Some(entry) = exposure::closing(backup) {
@@ -189,17 +177,11 @@ impl Record {
             }
             return merge(given, &record.settings, Recall::Remembered, &stored);
         }
-        let mut merged = merge(
-            &given.clone().without_file(),
-            &record.settings,
-            Recall::Everything,
-            &stored,
-        )?;
+        let flags = given.clone().without_file();
+        let mut merged = merge(&flags, &record.settings, Recall::Everything, &stored)?;
         for (name, entry) in &mut merged.chosen {
-            entry.is_remembered &= record
-                .settings
-                .get(name)
-                .is_some_and(|recorded| recorded.is_remembered);
+            let recorded = record.settings.get(name);
+            entry.is_remembered &= recorded.is_some_and(|recorded| recorded.is_remembered);
         }
         Ok(merged)
     }

@@ -86,11 +86,8 @@ impl Slot {
         let second = 100 + self.0 % SLOTS;
         let both = Ipv4Net::new_assert(Ipv4Addr::new(10, second, 0, 0), 16);
         // Routes that cannot be read show no overlap.
-        if HostRoutes::read()
-            .unwrap_or_default()
-            .overlap(both.into())
-            .is_some()
-        {
+        let host = HostRoutes::read().unwrap_or_default();
+        if host.overlap(both.into()).is_some() {
             return Layer::new();
         }
         layer([
@@ -172,22 +169,14 @@ pub fn is_any_port(values: &[String]) -> bool {
 /// Whether this is a new cluster of root, and no range is given.
 fn needs_ranges(paths: &Paths, given: &GivenSettings) -> Result<bool> {
     let is_new = FixedSettings::read(&paths.data)?.is_none() && !paths.data.join("store").exists();
-    let has_range = given
-        .values("cluster-cidr")
-        .or(given.values("service-cidr"))
-        .is_some();
+    let has_range = given.values("cluster-cidr").is_some() || given.values("service-cidr").is_some();
     Ok(is_new && nix::unistd::getuid().is_root() && !has_range)
 }
 
 /// Reserves the cluster's last slot or a new one. Stopped clusters of the same base directory keep theirs.
 fn reserve(paths: &Paths, last: Option<Slot>) -> Result<Reservation> {
-    let base = paths.base();
-    let dirs = named::names(base)
-        .into_iter()
-        .map(|name| named::data_dir(base, &name));
     // A slot that an unreadable record holds may be taken. Its cluster then gets new ports, with a warning.
-    let avoided: Vec<_> = dirs
-        .chain([base.to_owned()])
+    let avoided: Vec<_> = named::all_data_dirs(paths.base())
         .filter_map(|dir| record::slots(&dir).ok())
         .flat_map(|held| held.slot.into_iter().chain(held.range_slot))
         .collect();

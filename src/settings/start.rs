@@ -138,7 +138,7 @@ impl Start {
         if exposure::closing(&self.chosen).is_some_and(|entry| entry.source == Source::Default)
             && let Some((key, _)) = entries(&self.chosen).find(|(key, entry)| key.opens(entry))
         {
-            return Err(loopback::needs_lan(&format!("--{}", key.name)));
+            return Err(loopback::needs_lan(&key.name));
         }
         self.settings.check()?;
         Ok(self)
@@ -367,16 +367,11 @@ impl Start {
         let written = Record::update(paths, |record| {
             record.slots = self.assignment.slots;
             let left = self.left_to_other_process(paths, &record.settings);
-            record
-                .settings
-                .retain(|name, _| Key::named(name).is_some_and(|key| !self.covers(key)));
+            let recorded = &mut record.settings;
+            recorded.retain(|name, _| Key::named(name).is_some_and(|key| !self.covers(key)));
             let own = entries(settings).filter(|(key, _)| self.covers(key));
-            record
-                .settings
-                .extend(own.map(|(key, entry)| (key.name.clone(), entry.clone())));
-            record
-                .settings
-                .extend(left.map(|entry| (LOCAL_ONLY.to_owned(), entry)));
+            recorded.extend(own.map(|(key, entry)| (key.name.clone(), entry.clone())));
+            recorded.extend(left.map(|entry| (LOCAL_ONLY.to_owned(), entry)));
             Ok(())
         });
         if let Err(error) = written {

@@ -12,10 +12,8 @@ pub fn path() -> impl TypedValueParser<Value = PathBuf> {
 
 /// Resolves a relative path now: background processes run in another working directory.
 pub fn absolute(path: &str) -> anyhow::Result<PathBuf> {
-    Ok(std::path::absolute(user_path::resolve(
-        Path::new(""),
-        path.as_ref(),
-    )?)?)
+    let resolved = user_path::resolve(Path::new(""), path.as_ref())?;
+    Ok(std::path::absolute(resolved)?)
 }
 
 /// Resolves a path as [`absolute`] does, but keeps the empty value, which stands for no file.
@@ -75,18 +73,12 @@ pub fn label(text: &str) -> Result<(String, String), String> {
 }
 
 pub fn component(name: &str) -> Result<Component, String> {
-    let found = Component::ALL
-        .into_iter()
-        .find(|known| known.name() == name.trim());
+    let name = name.trim();
+    let found = Component::ALL.into_iter().find(|known| known.name() == name);
     found.ok_or_else(|| {
-        let expected = format!(
-            "expected one of {}",
-            Component::ALL.map(Component::name).join(", ")
-        );
-        match super::foreign::component(name.trim()) {
-            Some(advice) => format!("{expected}; {advice}"),
-            None => expected,
-        }
+        let advice = super::foreign::component(name).map_or_default(|advice| format!("; {advice}"));
+        let names = Component::ALL.map(Component::name).join(", ");
+        format!("expected one of {names}{advice}")
     })
 }
 

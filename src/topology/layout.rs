@@ -6,8 +6,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 use skiff_node_agent::{HostRoutes, ResolvConf, lan};
-use skiff_support::remedy;
-use skiff_support::versioned::Format;
+use skiff_support::{remedy, versioned::Format};
 
 use super::{DIR, Node, NodeId, Profile};
 use crate::{
@@ -68,15 +67,6 @@ pub struct Member {
     pub is_server: bool,
     /// Whether the node's removal has begun. Such a node must not start again.
     pub is_leaving: bool,
-}
-
-impl Member {
-    fn new(is_server: bool) -> Self {
-        Self {
-            is_server,
-            is_leaving: false,
-        }
-    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -172,11 +162,16 @@ impl Layout {
         );
         Node::new(cluster, NodeId::LAST).paths.check_run_dir_length()?;
         let profiles = Profile::with_free_ports(&size.profile)?;
-        let member = |number| (NodeId(number), Member::new(number <= servers));
+        let member = |number| Member {
+            is_server: number <= servers,
+            is_leaving: false,
+        };
         Ok(Some(Self {
             range: RANGES[0],
             api_port: API_PORT,
-            members: (1..=nodes).map(member).collect(),
+            members: (1..=nodes)
+                .map(|number| (NodeId(number), member(number)))
+                .collect(),
             profiles: (1..=nodes).map(NodeId).zip(profiles).collect(),
             subnet: None,
             newest: NodeId(nodes),
@@ -205,7 +200,7 @@ impl Layout {
             Some(id) if self.members.len() < MAX_NODES.into() => id,
             _ => bail!("a cluster has at most {MAX_NODES} nodes on one machine"),
         };
-        self.members.insert(self.newest, Member::new(is_server));
+        self.members.entry(self.newest).or_default().is_server = is_server;
         Ok(self.newest)
     }
 

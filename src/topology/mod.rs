@@ -56,14 +56,9 @@ pub fn serving_node(cluster: &Paths) -> Result<Option<NodeId>> {
 
 /// Returns the directories of a server that runs and is not cut off; `None` in a cluster of one node.
 pub fn serving_server(cluster: &Paths) -> Result<Option<Paths>> {
-    let servers = State::load(cluster)?
-        .unwrap_or_default()
-        .topology
-        .serving_servers();
-    let mut nodes = servers
-        .into_iter()
-        .map(|number| Node::new(cluster, NodeId(number)));
-    Ok(nodes
-        .find(|node| node.process("server").is_some())
-        .map(|node| node.paths))
+    let topology = State::load(cluster)?.unwrap_or_default().topology;
+    let servers = topology.serving_servers().into_iter();
+    let mut nodes = servers.map(|number| Node::new(cluster, NodeId(number)));
+    let running = nodes.find(|node| node.process("server").is_some());
+    Ok(running.map(|node| node.paths))
 }

@@ -5,8 +5,7 @@ use std::{net::SocketAddr, path::Path};
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 use skiff_node_agent::lan::{self, Topology};
-use skiff_support::AtomicFile;
-use skiff_support::versioned::Format;
+use skiff_support::{AtomicFile, versioned::Format};
 
 use super::{Layout, Node};
 use crate::{

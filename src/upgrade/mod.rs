@@ -209,6 +209,7 @@ impl Shared {
 
     /// Puts the binary in place unless it is there, and ends the process gracefully. A refusal changes
     /// nothing.
+    #[tracing::instrument(name = "upgrade", skip_all, fields(sha256 = request.digest))]
     fn restart(&self, request: &Restart) -> Result<()> {
         let mut progress = self.progress();
         let status = self.status()?;
@@ -231,7 +232,7 @@ impl Shared {
         self.install(&binary, &status)?;
         progress.announcement = announcement;
         drop(upload);
-        tracing::info!(sha256 = request.digest, "restarting for an upgrade");
+        tracing::info!("restarting for an upgrade");
         // The lock on the progress keeps anyone else from setting it.
         let _ = self.restarting.set(());
         if self.role == Role::Agent {

@@ -159,7 +159,7 @@ pub fn check(binary: &Path, paths: &Paths, config_file: &Path) -> Result<()> {
         .stderr(output.try_clone()?)
         .spawn()
         .context("the new binary does not run on this machine")?;
-    if Process::of(child.id().cast_signed()).is_some_and(|process| !process.wait(CHECK_TIMEOUT)) {
+    if Process::of_child(&child).is_some_and(|process| !process.wait(CHECK_TIMEOUT)) {
         child.kill()?;
     }
     let status = child.wait()?;

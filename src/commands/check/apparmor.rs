@@ -13,10 +13,8 @@ pub(super) fn check() -> Option<Finding> {
         return None;
     }
     if apparmor::check(DEFAULT_NAME).is_ok() {
-        return Some(Finding::ok(
-            what,
-            format!("containers get the profile {DEFAULT_NAME}"),
-        ));
+        let text = format!("containers get the profile {DEFAULT_NAME}");
+        return Some(Finding::ok(what, text));
     }
     let mut remedies = Vec::new();
     if apparmor::parser().is_none() {
@@ -25,10 +23,8 @@ pub(super) fn check() -> Option<Finding> {
             other => other.install("apparmor"),
         });
     } else if getuid().is_root() {
-        return Some(Finding::ok(
-            what,
-            format!("the agent loads {DEFAULT_NAME} for its first container"),
-        ));
+        let text = format!("the agent loads {DEFAULT_NAME} for its first container");
+        return Some(Finding::ok(what, text));
     }
     if !std::path::Path::new(DEFAULT_FILE).exists() {
         let program = shell_word(&process::own_program().to_string_lossy());

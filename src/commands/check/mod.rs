@@ -9,9 +9,9 @@ mod place;
 mod selinux;
 mod stop_timeout;
 
-use std::{net::TcpListener, path::Path};
+use std::net::TcpListener;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use nix::unistd::getuid;
 use skiff_node_agent::OverlayError;
 
@@ -87,10 +87,8 @@ pub fn run(paths: &Paths, args: &CheckArgs, file: &ConfigFile, given: &GivenSett
     let namespaces = namespaces::check();
     let has_namespaces = namespaces.level == Level::Ok;
     let mut findings = vec![kernel(), namespaces, id_ranges()];
-    findings.extend(refusal(
-        "directories",
-        paths.check_pair().and_then(|()| paths.check_creatable()),
-    ));
+    let directories = paths.check_pair().and_then(|()| paths.check_creatable());
+    findings.extend(refusal("directories", directories));
     findings.extend(refusal("settings", try_settings(paths, file, given)));
     findings.push(overlay(paths));
     if has_namespaces {
@@ -101,9 +99,7 @@ pub fn run(paths: &Paths, args: &CheckArgs, file: &ConfigFile, given: &GivenSett
     findings.extend(stop_timeout::check());
     findings.extend(apparmor::check());
     findings.extend(selinux::check());
-    findings.push(port(api_port));
-    findings.push(address_ranges(paths));
-    findings.push(disk(paths));
+    findings.extend([port(api_port), address_ranges(paths), disk(paths)]);
     for finding in &findings {
         let mark = match finding.level {
             Level::Ok => "ok     ",
@@ -197,15 +193,14 @@ pub fn require_network() -> Result<()> {
 
 /// Fails with a finding and its remedy if it keeps skiff from working.
 fn require(finding: &Finding) -> Result<()> {
-    if finding.level == Level::Missing {
-        let remedy = finding.remedy.as_deref().unwrap_or_default();
-        bail!(
-            "{}: {}; {}",
-            finding.what,
-            finding.text,
-            remedy.trim_start_matches("# ")
-        );
-    }
+    let Finding {
+        level,
+        what,
+        text,
+        remedy,
+    } = finding;
+    let remedy = remedy.as_deref().unwrap_or_default().trim_start_matches("# ");
+    ensure!(*level != Level::Missing, "{what}: {text}; {remedy}");
     Ok(())
 }
 
@@ -224,15 +219,14 @@ fn containers() -> Finding {
 }
 
 fn kernel() -> Finding {
-    // A release that cannot be read fails the check.
-    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let release = release.trim();
+    let uname = rustix::system::uname();
+    let release = uname.release().to_string_lossy();
     let mut parts = release
         .split(|c: char| !c.is_ascii_digit())
         .filter_map(|p| p.parse::<u32>().ok());
     let version = (parts.next().unwrap_or(0), parts.next().unwrap_or(0));
     if version >= (5, 13) {
-        Finding::ok("kernel", release)
+        Finding::ok("kernel", &*release)
     } else {
         Finding::missing(
             "kernel",
@@ -357,7 +351,7 @@ fn address_ranges(paths: &Paths) -> Finding {
 }
 
 fn tun() -> Finding {
-    match std::fs::OpenOptions::new()
+    match std::fs::File::options()
         .read(true)
         .write(true)
         .open("/dev/net/tun")
@@ -382,11 +376,7 @@ fn port(port: u16) -> Finding {
 }
 
 fn disk(paths: &Paths) -> Finding {
-    let existing = paths
-        .data
-        .ancestors()
-        .find(|p| p.exists())
-        .unwrap_or(Path::new("/"));
+    let existing = crate::paths::nearest_existing(&paths.data);
     match nix::sys::statvfs::statvfs(existing) {
         Ok(stat) => {
             let free = stat.blocks_available() * stat.fragment_size() / (1 << 20);

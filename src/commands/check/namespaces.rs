@@ -18,16 +18,9 @@ pub(super) fn check() -> Finding {
             // Each kernel has only some of these settings, and they only choose the advice.
             let sysctl =
                 |name: &str| std::fs::read_to_string(format!("/proc/sys/{}", name.replace('.', "/"))).ok();
-            Finding::missing(
-                what,
-                reason,
-                remedy(
-                    Place::detect(),
-                    getuid().is_root(),
-                    &process::own_program(),
-                    sysctl,
-                ),
-            )
+            let program = process::own_program();
+            let remedy = remedy(Place::detect(), getuid().is_root(), &program, sysctl);
+            Finding::missing(what, reason, remedy)
         }
     }
 }

@@ -18,7 +18,7 @@ pub(super) fn check() -> Option<Finding> {
 
 fn finding(timeout: &str) -> Option<Finding> {
     let what = "stop timeout";
-    if timeout == "infinity" || seconds(timeout)? >= f64::from(PODS_STOP_SECONDS) {
+    if timeout == "infinity" || nanoseconds(timeout)? / 1e9 >= f64::from(PODS_STOP_SECONDS) {
         return Some(Finding::ok(what, format!("{timeout} for user@.service")));
     }
     let text = format!(
@@ -28,22 +28,16 @@ fn finding(timeout: &str) -> Option<Finding> {
 }
 
 /// Parses a time span as systemctl prints it, such as `1min 30s`. Source: systemd.time(7).
-fn seconds(span: &str) -> Option<f64> {
-    let mut total = 0.0;
-    for part in span.split(' ') {
-        let (number, unit) = part.split_at(part.find(char::is_alphabetic)?);
-        let factor = match unit {
-            "us" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "min" => 60.0,
-            "h" => 3600.0,
-            "d" => 86400.0,
-            _ => return None,
-        };
-        total += number.parse::<f64>().ok()? * factor;
-    }
-    Some(total)
+fn nanoseconds(span: &str) -> Option<f64> {
+    skiff_support::duration::parse_with_units(&span.replace(' ', ""), |unit| match unit {
+        "us" => Some(1e3),
+        "ms" => Some(1e6),
+        "s" => Some(1e9),
+        "min" => Some(60e9),
+        "h" => Some(3600e9),
+        "d" => Some(86400e9),
+        _ => None,
+    })
 }
 
 #[cfg(test)]

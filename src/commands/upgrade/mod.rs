@@ -10,8 +10,6 @@ mod survey;
 
 use std::{
     collections::BTreeMap,
-    fs::DirBuilder,
-    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -167,8 +165,7 @@ fn backup_dir(args: &UpgradeArgs) -> Result<PathBuf> {
     let default = || Some(paths::xdg_dir("XDG_STATE_HOME", ".local/state")?.join("skiff"));
     let dir = args.backup_dir.clone().or_else(default);
     let dir = dir.context("HOME is not set: give --backup-dir")?;
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
-    let tried = created.and_then(|()| tempfile::tempfile_in(&dir));
+    let tried = paths::create_private_dir(&dir).and_then(|()| tempfile::tempfile_in(&dir));
     tried.with_context(|| format!("create a file for the backup in {dir:?}"))?;
     Ok(dir)
 }

@@ -8,24 +8,20 @@ pub(super) mod diagnostics;
 use std::{
     fs::{self, File},
     io,
-    os::unix::{fs::DirBuilderExt as _, process::ExitStatusExt as _},
+    os::unix::fs::DirBuilderExt as _,
     process::Stdio,
 };
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, Signal, getpgrp, kill_process};
 use skiff_support::remedy;
-use tokio::{
-    io::AsyncReadExt as _,
-    process::Command,
-    signal::unix::{self, SignalKind},
-};
+use tokio::{io::AsyncReadExt as _, process::Command};
 
 use super::{down, exec};
 use crate::{
     args::WithArgs,
     choice::Selectors,
-    executor,
+    executor::{self, Signals},
     paths::{Paths, named},
     process,
     settings::{self, CONFIG_VARIABLE, GivenSettings, Source},
@@ -113,7 +109,7 @@ async fn supervise(mut command: Command, signals: &mut Signals, paths: &Paths) -
             let _ = kill_process(pid, signal);
         }
     };
-    let code = status.code().unwrap_or(128 + status.signal().unwrap_or(0));
+    let code = process::exit_code(status);
     if ![0, 128 + Signal::INT.as_raw()].contains(&code) {
         eprintln!("skiff: the command exited with {code}; the state of its cluster follows");
         diagnostics::print(paths).await;
@@ -123,27 +119,6 @@ async fn supervise(mut command: Command, signals: &mut Signals, paths: &Paths) -
 
 fn is_in_foreground() -> bool {
     File::open("/dev/tty").is_ok_and(|terminal| rustix::termios::tcgetpgrp(terminal) == Ok(getpgrp()))
-}
-
-struct Signals {
-    interrupt: unix::Signal,
-    terminate: unix::Signal,
-}
-
-impl Signals {
-    fn listen() -> io::Result<Self> {
-        Ok(Self {
-            interrupt: unix::signal(SignalKind::interrupt())?,
-            terminate: unix::signal(SignalKind::terminate())?,
-        })
-    }
-
-    async fn next(&mut self) -> Signal {
-        tokio::select! {
-            _ = self.interrupt.recv() => Signal::INT,
-            _ = self.terminate.recv() => Signal::TERM,
-        }
-    }
 }
 
 /// The keeper: runs `skiff up OPTIONS`, writes a line, waits for the end of standard input, and purges the
@@ -156,7 +131,7 @@ pub fn keep(paths: &Paths, options: &[String]) -> Result<()> {
         .thread_block()?;
     // The data directory must be new, so that no other cluster is ever purged.
     let parent = paths.data.parent().unwrap_or(&paths.data);
-    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(parent);
+    let created = crate::paths::create_private_dir(parent);
     let created = created.and_then(|()| fs::DirBuilder::new().mode(0o700).create(&paths.data));
     created.with_context(|| format!("create {:?}", paths.data))?;
     // `skiff up` runs in a child, because `down` needs this process to have no threads.
@@ -185,13 +160,11 @@ pub fn keep(paths: &Paths, options: &[String]) -> Result<()> {
     purge_nested(paths);
     // A command that was left behind with the cluster's lock only delays the end of a temporary cluster.
     let _lock = File::open(&paths.data).and_then(|dir| crate::process::lock(dir, LOCK_TIMEOUT));
-    down::run(
-        paths,
-        &PurgeArgs {
-            purge: true,
-            yes: true,
-        },
-    )?;
+    let purge = PurgeArgs {
+        purge: true,
+        yes: true,
+    };
+    down::run(paths, &purge)?;
     started.map(drop).context("run `skiff up`")
 }
 

@@ -7,7 +7,7 @@ use std::{
     ffi::OsString,
     os::{
         fd::{AsFd as _, AsRawFd as _, BorrowedFd},
-        unix::process::{CommandExt as _, ExitStatusExt as _},
+        unix::process::CommandExt as _,
     },
     path::Path,
     process::Command,
@@ -63,10 +63,10 @@ fn execute(node: &Node, args: &ExecArgs, broker: BorrowedFd<'_>) -> Result<i32> 
     });
     command.env_clear().env("HOME", "/root");
     if has_terminal {
-        command.arg0(TERMINAL_HELPER).args(words).env("TERM", "xterm")
+        command.arg0(TERMINAL_HELPER).args(words).env("TERM", "xterm");
     } else {
-        command.args(&words[1..]).process_group(0)
-    };
+        command.args(&words[1..]).process_group(0);
+    }
     if let Some(user) = &args.user {
         set_user(&mut command, user).with_context(|| format!("find the user {user:?}"))?;
     }
@@ -83,7 +83,7 @@ fn execute(node: &Node, args: &ExecArgs, broker: BorrowedFd<'_>) -> Result<i32> 
         return Ok(126);
     }
     Ok(match command.status() {
-        Ok(status) => status.code().unwrap_or(128 + status.signal().unwrap_or(0)),
+        Ok(status) => crate::process::exit_code(status),
         Err(error) => report_not_started(&words[0], &error),
     })
 }
@@ -94,10 +94,8 @@ pub fn take_terminal(words: &[OsString]) -> Result<i32> {
     let (program, arguments) = words.split_first().context("no command")?;
     setsid()?;
     rustix::process::ioctl_tiocsctty(std::io::stdin()).context("take the terminal")?;
-    Ok(report_not_started(
-        program,
-        &Command::new(program).args(arguments).exec(),
-    ))
+    let error = Command::new(program).args(arguments).exec();
+    Ok(report_not_started(program, &error))
 }
 
 /// Reads `NAME=VALUE`. A name alone takes the caller's value, if there is one.
@@ -122,9 +120,8 @@ fn set_user(command: &mut Command, text: &str) -> Result<()> {
         Ok(gid) => Gid::from_raw(gid),
         Err(_) if group.is_empty() => account.as_ref().map_or(Gid::from_raw(0), |account| account.gid),
         Err(_) => {
-            Group::from_name(group)?
-                .context("the node has no such group")?
-                .gid
+            let found = Group::from_name(group)?;
+            found.context("the node has no such group")?.gid
         }
     };
     let home = account.map_or("/".into(), |account| account.dir);

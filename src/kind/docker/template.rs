@@ -42,9 +42,8 @@ pub fn render(format: &str, object: &Json, labels: &Json) -> Result<String> {
         .func("upper", |args| Ok(string(text(args, 0)?.to_uppercase())))
         .func("title", |args| Ok(string(title(&text(args, 0)?))))
         .func("truncate", |args| {
-            Ok(string(String::from_iter(
-                text(args, 0)?.chars().take(count(args, 1)?),
-            )))
+            let start = String::from_iter(text(args, 0)?.chars().take(count(args, 1)?));
+            Ok(string(start))
         })
         .func("pad", |args| {
             let text = text(args, 0)?;
@@ -204,20 +203,7 @@ fn split_table(table: &str) -> Vec<Vec<String>> {
 
 /// Aligns rows with the gaps of Docker's and crictl's tables, by which scripts find the columns.
 pub fn align(table: &[Vec<String>]) -> Vec<String> {
-    let width = |column: usize| {
-        let cells = table.iter().filter_map(|row| row.get(column));
-        let widths = cells.map(|cell| cell.chars().count() + COLUMN_GAP);
-        widths.fold(MIN_COLUMN_WIDTH, usize::max)
-    };
-    let widths = Vec::from_iter((0..table.iter().map(Vec::len).max().unwrap_or(0)).map(width));
-    let line = |row: &Vec<String>| {
-        let cells = row
-            .iter()
-            .zip(&widths)
-            .map(|(cell, width)| format!("{cell:width$}"));
-        cells.collect::<String>().trim_end().to_owned()
-    };
-    table.iter().map(line).collect()
+    crate::output::aligned_with(table, COLUMN_GAP, MIN_COLUMN_WIDTH)
 }
 
 #[cfg(test)]

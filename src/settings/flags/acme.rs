@@ -5,7 +5,10 @@ use std::path::PathBuf;
 use clap::{builder::NonEmptyStringValueParser, value_parser};
 use skiff_control::acme::{Config, ExternalAccount};
 
-use crate::settings::{key::settings, values::absolute};
+use crate::settings::{
+    key::settings,
+    values::{absolute, https_url},
+};
 
 settings! {
     pub struct AcmeArgs {
@@ -49,13 +52,6 @@ impl AcmeArgs {
             domains: self.acme_domain.clone(),
             weekly_limit: self.acme_weekly_limit.unwrap_or(20),
         })
-    }
-}
-
-fn https_url(text: &str) -> Result<String, &'static str> {
-    match text.parse::<http::Uri>() {
-        Ok(url) if url.scheme_str() == Some("https") => Ok(text.to_owned()),
-        _ => Err("expected an https URL"),
     }
 }
 
