@@ -57,6 +57,7 @@ use commands::{
 static ALLOCATOR: skiff_allocator::Allocator = skiff_allocator::Allocator;
 
 fn main() -> ExitCode {
+    let conclude = |result| output::conclude("skiff", result);
     // The monitor blocks the signals that it reads, and its children inherit the signal mask. The call cannot
     // fail with a valid set.
     let _ = nix::sys::signal::SigSet::empty().thread_set_mask();
@@ -169,24 +170,11 @@ fn run(invocation: &Invocation) -> Result<i32> {
 fn oci_arguments() -> Option<Vec<std::ffi::OsString>> {
     let mut args = std::env::args_os();
     let program = args.next()?;
-    if std::path::Path::new(&program)
+    let name = std::path::Path::new(&program)
         .file_name()
-        .and_then(|name| name.to_str())
-        .is_some_and(skiff_runtime::cli::is_runtime_name)
-    {
+        .and_then(|name| name.to_str());
+    if name.is_some_and(skiff_runtime::cli::is_runtime_name) {
         return Some(args.collect());
     }
     (args.next()? == "oci").then(|| args.collect())
-}
-
-/// Ends the program with a command's exit code. Prints the whole chain of an error once, here where it is
-/// handled.
-fn conclude(result: Result<i32>) -> ExitCode {
-    match result {
-        Ok(code) => ExitCode::from(u8::try_from(code).unwrap_or(1)),
-        Err(error) => {
-            eprintln!("skiff: {}", output::error_chain(&error));
-            ExitCode::FAILURE
-        }
-    }
 }

@@ -86,6 +86,14 @@ pub async fn ask(client: &Client) -> Result<Value> {
     requests::get(client, PATH).await.context("list the members")
 }
 
+/// Returns the member with this name in an answer of [`ask`].
+pub fn find<'a>(answer: &'a Value, name: &str) -> Option<&'a Value> {
+    answer["members"]
+        .as_array()?
+        .iter()
+        .find(|member| member["name"] == name)
+}
+
 /// Removes a member of this machine's cluster, and says so.
 pub fn remove(paths: &Paths, id: u64) -> Result<()> {
     executor::local_runtime()?.block_on(async { remove_through(&kubeconfig::client(paths).await?, id).await })

@@ -5,6 +5,7 @@ use std::{
     fs::File,
     io::{self, BufRead as _, ErrorKind, IsTerminal as _, Write as _},
     path::{Path, PathBuf},
+    process::ExitCode,
     sync::OnceLock,
 };
 
@@ -55,6 +56,17 @@ pub fn finish() -> Result<()> {
             Err(io::Error::new(error.kind(), error.to_string())).context("write to standard output")
         }
         None => Ok(()),
+    }
+}
+
+/// Returns the exit code with which the program ends. An error is printed after `prefix`, with its causes.
+pub fn conclude(prefix: &str, result: Result<i32>) -> ExitCode {
+    match result {
+        Ok(code) => ExitCode::from(u8::try_from(code).unwrap_or(1)),
+        Err(error) => {
+            eprintln!("{prefix}: {}", error_chain(&error));
+            ExitCode::FAILURE
+        }
     }
 }
 

@@ -10,15 +10,13 @@ use std::{
         },
     },
     path::{Path, PathBuf},
-    process::{Child, ExitStatus},
+    process::{Child, ExitStatus, Output},
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result};
-use nix::{
-    poll::{PollFd, PollFlags, PollTimeout},
-    sys::signal::Signal,
-};
+use nix::sys::signal::Signal;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::{Deserialize, Serialize};
 use skiff_support::{
     AtomicFile,
@@ -191,6 +189,14 @@ pub fn exit_code(status: ExitStatus) -> i32 {
     status.code().unwrap_or(128 + status.signal().unwrap_or(0))
 }
 
+/// Returns the standard output of a program that has succeeded. The message of one that has failed is the
+/// error.
+pub fn stdout_of(output: &Output) -> Result<String> {
+    let message = String::from_utf8_lossy(&output.stderr);
+    anyhow::ensure!(output.status.success(), "{}", message.trim());
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
 /// Whether SIGKILL is pending. Source: proc_pid_status(5), `SigPnd` and `ShdPnd`.
 fn has_pending_kill(status: &str) -> bool {
     status
@@ -210,18 +216,13 @@ fn is_exiting(stat: &str) -> bool {
 
 /// Waits until a file descriptor is readable; returns false on timeout.
 pub fn wait_readable(fd: &OwnedFd, timeout: Duration) -> bool {
-    use std::os::fd::AsFd;
     let begin = Instant::now();
-    loop {
-        let left = timeout.saturating_sub(begin.elapsed());
-        let mut fds = [PollFd::new(fd.as_fd(), PollFlags::POLLIN)];
-        match nix::poll::poll(&mut fds, PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX)) {
-            Ok(0) if left.is_zero() => return false,
-            Ok(0) | Err(nix::errno::Errno::EINTR) => {}
-            Ok(_) => return true,
-            Err(_) => return false,
-        }
-    }
+    let ready = rustix::io::retry_on_intr(|| {
+        // A time too long for the kernel is no limit.
+        let left = Timespec::try_from(timeout.saturating_sub(begin.elapsed())).ok();
+        poll(&mut [PollFd::new(fd, PollFlags::IN)], left.as_ref())
+    });
+    ready == Ok(1)
 }
 
 /// Takes a lock that one process holds while it runs; `None` if another still holds it after `timeout`. A

@@ -116,15 +116,11 @@ impl Choice {
         let found = found.context("there is no kubeconfig of a user")?;
         let servers = Servers::of_current(&found).await?;
         if node.exists() {
-            let own = kubeconfig::current_config(&Kubeconfig::read_from(node)?).await?;
-            let own = own.root_cert.unwrap_or_default();
+            let own = Kubeconfig::read_from(node)?;
+            let own = kubeconfig::config(&own, kubeconfig::current_context(&own)?).await?;
+            let mut roots = servers.config.root_cert.iter().flatten();
             ensure!(
-                servers
-                    .config
-                    .root_cert
-                    .iter()
-                    .flatten()
-                    .any(|root| own.contains(root)),
+                roots.any(|root| own.root_cert.iter().flatten().any(|own| own == root)),
                 "kubectl's current context is not this node's cluster"
             );
         } else {

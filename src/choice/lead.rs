@@ -10,6 +10,8 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use kube::config::{Cluster, Kubeconfig};
+use skiff_control::pki::is_cluster_ca;
+use skiff_formats::text_file;
 
 use super::Reach;
 use crate::{
@@ -43,10 +45,7 @@ impl KubeconfigTarget {
     ) -> Option<Self> {
         let cluster = cluster_of(files, context)?;
         let authorities = authorities(&cluster);
-        if !authorities
-            .iter()
-            .any(|der| skiff_control::pki::is_cluster_ca(der))
-        {
+        if !authorities.iter().any(|der| is_cluster_ca(der)) {
             return None;
         }
         // A restored backup has the CA of its original, so the origin of the file or the address must agree
@@ -129,43 +128,30 @@ fn read(file: &Path) -> Option<Kubeconfig> {
 
 /// Returns the cluster entry of a context. As in kubectl, the first file that has a value wins.
 fn cluster_of(files: &[PathBuf], context: Option<&str>) -> Option<Cluster> {
-    let configs: Vec<_> = files.iter().filter_map(|file| read(file)).collect();
-    let mut current = configs
-        .iter()
-        .filter_map(|config| config.current_context.as_deref());
-    let context = context.or(current.find(|name| !name.is_empty()))?;
-    let context = configs
-        .iter()
-        .flat_map(|config| &config.contexts)
-        .find(|named| named.name == context)?;
-    let name = &context.context.as_ref()?.cluster;
-    let named = configs
-        .iter()
-        .flat_map(|config| &config.clusters)
-        .find(|named| named.name == *name)?;
-    named.cluster.clone()
+    let mut all = Kubeconfig::default();
+    for config in files.iter().filter_map(|file| read(file)) {
+        all.current_context = all
+            .current_context
+            .filter(|name| !name.is_empty())
+            .or(config.current_context);
+        all.contexts.extend(config.contexts);
+        all.clusters.extend(config.clusters);
+    }
+    kubeconfig::cluster_of(&all, context.or(all.current_context.as_deref())?).cloned()
 }
 
 /// Returns the CA certificates of a cluster entry, in DER.
 fn authorities(cluster: &Cluster) -> Vec<Vec<u8>> {
-    let text = match (
-        &cluster.certificate_authority_data,
-        &cluster.certificate_authority,
-    ) {
-        (Some(data), _) => BASE64_STANDARD.decode(data).ok(),
-        (None, Some(file)) if Path::new(file).is_file() => {
-            skiff_formats::text_file::read(file.as_ref(), MAX_FILE_BYTES)
-                .ok()
-                .map(String::into_bytes)
+    let read = || match &cluster.certificate_authority_data {
+        Some(data) => BASE64_STANDARD.decode(data).ok(),
+        None => {
+            let file = cluster.certificate_authority.as_deref().map(Path::new);
+            let text = text_file::read(file.filter(|file| file.is_file())?, MAX_FILE_BYTES);
+            text.ok().map(String::into_bytes)
         }
-        _ => None,
     };
-    let certificates = text.and_then(|text| pem::parse_many(text).ok());
-    certificates
-        .into_iter()
-        .flatten()
-        .map(pem::Pem::into_contents)
-        .collect()
+    let certificates = read().and_then(|text| pem::parse_many(text).ok());
+    Vec::from_iter(certificates.into_iter().flatten().map(pem::Pem::into_contents))
 }
 
 /// Returns the cluster entries that skiff has written for a data directory's server and for its node.

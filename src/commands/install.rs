@@ -117,26 +117,17 @@ pub fn install(
     let restarted = apply(paths, &units, has_joined)?;
     for (unit, _) in units.iter().filter(|(unit, _)| *unit != PODS) {
         systemd::wait_until_active(unit, deadline)?;
-        say!(
-            "{unit} {}",
-            if restarted.contains(unit) {
-                "started"
-            } else {
-                "is up to date"
-            }
-        );
+        if restarted.contains(unit) {
+            say!("{unit} started");
+        } else {
+            say!("{unit} is up to date");
+        }
     }
     if let Some(node) = &node {
         let since = restarted.contains(&AGENT).then_some(since);
+        let left = deadline.saturating_duration_since(Instant::now());
         let ready = executor::runtime()?.block_on(async {
-            let client = kubeconfig::node_client(paths).await?;
-            readiness::wait_for_node(
-                client,
-                node,
-                since,
-                deadline.saturating_duration_since(Instant::now()),
-            )
-            .await
+            readiness::wait_for_node(kubeconfig::node_client(paths).await?, node, since, left).await
         });
         ready.with_context(|| format!("node {node} is not ready (see `journalctl -t skiff-agent`)"))?;
         say!("node {node} is ready");
@@ -170,15 +161,12 @@ pub fn uninstall(paths: &Paths, args: &UninstallArgs) -> Result<()> {
                 systemd::unit_dir()?.join(unit).display()
             );
         }
-        say!(
-            "would {} {}",
-            if args.down.purge {
-                "delete the data in"
-            } else {
-                "keep"
-            },
-            paths.data.display()
-        );
+        let verb = if args.down.purge {
+            "delete the data in"
+        } else {
+            "keep"
+        };
+        say!("would {verb} {}", paths.data.display());
         return Ok(());
     }
     down::stop(paths, &args.down, down::Services::Remove)
@@ -299,14 +287,8 @@ fn prepare_server(paths: &Paths, server: &ServerArgs, joining: &JoinArgs) -> Res
     match &joining.join {
         Some(url) if !crate::paths::exists(&paths.ca_key())? => {
             let address = SocketAddr::new(server::advertised(server, Some(url), None)?, server.port);
-            members::join(
-                paths,
-                server,
-                url,
-                &joining.read_token()?,
-                host::host_name()?,
-                address,
-            )?;
+            let token = joining.read_token()?;
+            members::join(paths, server, url, &token, host::host_name()?, address)?;
         }
         Some(url) if !Identity::load(&paths.data)?.is_some_and(|known| known.joined) => {
             let token = joining.read_token()?;

@@ -1,7 +1,7 @@
 //! `skiff node`, and the part of the nodes in the output of other commands.
 
 use std::{
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
     time::Duration,
 };
@@ -34,12 +34,14 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
         NodeAction::Start { list, timeout } => change(cluster, |layout, state| {
             start_nodes(cluster, &layout, state, &list.nodes, seconds(timeout))
         }),
-        NodeAction::Stop { list, timeout, yes } => change(cluster, |layout, mut state| {
-            let nodes = layout.select(cluster, &list.nodes)?;
-            let _announcement = confirm_stop(cluster, &nodes, *yes)?;
-            stop::shut_down(cluster, &mut state, &nodes, seconds(timeout))?;
-            report(&nodes, "stopped");
-            Ok(())
+        NodeAction::Stop { list, timeout, yes } => change(cluster, |layout, state| {
+            shut_down(
+                cluster,
+                state,
+                &layout.select(cluster, &list.nodes)?,
+                seconds(timeout),
+                *yes,
+            )
         }),
         NodeAction::Kill { list, evict } => change(cluster, |layout, state| {
             kill(cluster, &layout, state, &list.nodes, *evict)
@@ -68,20 +70,21 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
 pub fn down(cluster: &Paths, id: NodeId, yes: bool) -> Result<()> {
     let nodes = [Node::new(cluster, id)];
     if topology::is_running(cluster) {
-        change(cluster, |_, mut state| {
-            let _announcement = confirm_stop(cluster, &nodes, yes)?;
-            stop::shut_down(cluster, &mut state, &nodes, monitor::STOP_TIMEOUT)
-        })?
-    } else {
-        stop::halt(&nodes, Stopping::Graceful)?
+        return change(cluster, |_, state| {
+            shut_down(cluster, state, &nodes, monitor::STOP_TIMEOUT, yes)
+        });
     }
+    stop::halt(&nodes, Stopping::Graceful)?;
     report(&nodes, "stopped");
     Ok(())
 }
 
-fn confirm_stop(cluster: &Paths, nodes: &[Node], yes: bool) -> Result<crate::health::Announcement> {
+fn shut_down(cluster: &Paths, mut state: State, nodes: &[Node], timeout: Duration, yes: bool) -> Result<()> {
     let servers = Vec::from_iter(nodes.iter().map(|node| &node.paths));
-    crate::health::confirm_stop(cluster, &servers, yes)
+    let _announcement = crate::health::confirm_stop(cluster, &servers, yes)?;
+    stop::shut_down(cluster, &mut state, nodes, timeout)?;
+    report(nodes, "stopped");
+    Ok(())
 }
 
 /// Runs `work` on a running cluster.
@@ -229,16 +232,14 @@ fn list(cluster: &Paths, format: &FormatArgs) -> Result<()> {
 pub fn forwarded(cluster: &Paths) -> Option<skiff_dashboard::ForwardedAddresses> {
     // The addresses are only for the dashboard's links, which otherwise name the nodes.
     let settings = State::load(cluster).ok()??.settings().ok()?;
-    let [ingress, node_ports] = [
-        options::ingress(&settings).address,
-        settings.node.node_port_address.first().copied(),
-    ]
-    .map(|address| {
-        address
-            .filter(|ip| !ip.is_unspecified())
-            .unwrap_or(Ipv4Addr::LOCALHOST.into())
-    });
-    Some(skiff_dashboard::ForwardedAddresses { ingress, node_ports })
+    let reachable = |address: Option<IpAddr>| match address {
+        Some(ip) if !ip.is_unspecified() => ip,
+        _ => Ipv4Addr::LOCALHOST.into(),
+    };
+    Some(skiff_dashboard::ForwardedAddresses {
+        ingress: reachable(options::ingress(&settings).address),
+        node_ports: reachable(settings.node.node_port_address.first().copied()),
+    })
 }
 
 /// Prints the nodes and the switch's part of `skiff status`.

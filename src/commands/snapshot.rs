@@ -35,7 +35,7 @@ pub const RETAINED: &str = "Volumes that this state was about to delete, or that
 pub fn run(paths: &Paths, args: &SnapshotArgs) -> Result<()> {
     match &args.command {
         SnapshotCommand::Save { file } => {
-            print(&save(file, |out| write(paths, out))?);
+            print(&save(paths, file)?);
             say!("saved {}", file.display());
         }
         SnapshotCommand::Inspect { file } => print(&snapshot::inspect(file)?),
@@ -86,16 +86,6 @@ fn restore(paths: &Paths, file: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Writes a snapshot of the running server, or of the data directory while it is stopped.
-fn write(paths: &Paths, out: &mut File) -> Result<()> {
-    match stopped(paths)? {
-        Some(store) => write_stopped(&store, out),
-        None => {
-            executor::runtime()?.block_on(async { download(&kubeconfig::client(paths).await?, out).await })
-        }
-    }
-}
-
 pub(super) fn write_stopped(store: &Offline, out: &mut File) -> Result<()> {
     let mut out = BufWriter::with_capacity(64 << 10, out);
     let written = store.snapshot().write(&mut out);
@@ -125,15 +115,20 @@ pub fn print(summary: &Summary) {
     }
 }
 
-/// Writes a snapshot with `write`, and replaces `file` only once the snapshot is complete.
-fn save(file: &Path, write: impl FnOnce(&mut File) -> Result<()>) -> Result<Summary> {
+/// Writes a snapshot of the running server, or of the data directory while it is stopped. It replaces `file`
+/// only once it is complete.
+fn save(paths: &Paths, file: &Path) -> Result<Summary> {
     let target = crate::output::regular_file(
         file,
         "a snapshot is verified by reading it back, so give the path of a regular file",
     )?;
-    crate::output::save(&target, |unfinished| {
-        write(unfinished)?;
-        verify(unfinished)
+    crate::output::save(&target, |out| {
+        match stopped(paths)? {
+            Some(store) => write_stopped(&store, out)?,
+            None => executor::runtime()?
+                .block_on(async { download(&kubeconfig::client(paths).await?, out).await })?,
+        }
+        verify(out)
     })
 }
 
@@ -143,7 +138,7 @@ pub(super) fn stopped(paths: &Paths) -> Result<Option<Offline>> {
     if crate::topology::serving_server(paths)?.is_some() {
         return Ok(None);
     }
-    let mut newest: Option<Offline> = None;
+    let mut stores = Vec::new();
     let mut failures = Vec::new();
     for node in Node::all(paths) {
         let dir = node.paths.data.join("store");
@@ -151,29 +146,19 @@ pub(super) fn stopped(paths: &Paths) -> Result<Option<Offline>> {
             continue;
         }
         let id = Identity::load(&node.paths.data)?.map_or(Identity::first().id, |known| known.id);
-        let offline = match Offline::open(&dir, id) {
-            Ok(offline) => offline,
+        match Offline::open(&dir, id) {
+            Ok(offline) => stores.push(offline),
             Err(OpenError::Locked { .. }) => return Ok(None),
-            Err(error) => {
-                failures.push(error);
-                continue;
-            }
-        };
-        if newest
-            .as_ref()
-            .is_none_or(|other| other.log_end() < offline.log_end())
-        {
-            newest = Some(offline);
+            Err(error) => failures.push(error),
         }
     }
-    let Some(offline) = newest else {
-        match failures.pop() {
-            Some(error) => return Err(error.into()),
-            None => bail!(
-                "{:?} does not exist: there is nothing to save",
-                paths.data.join("store")
-            ),
-        }
+    // Of equal logs, the first server's is saved.
+    let Some(offline) = stores.into_iter().rev().max_by_key(Offline::log_end) else {
+        let store = paths.data.join("store");
+        let error = failures
+            .pop()
+            .with_context(|| format!("{store:?} does not exist: there is nothing to save"))?;
+        return Err(error.into());
     };
     for error in failures {
         let error = skiff_support::chain(&error);

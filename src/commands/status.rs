@@ -202,17 +202,12 @@ fn report_machine(paths: &Paths, is_text: bool) -> Result<Machine> {
             bail!("{unit} is {state}: start it with `{start}`, and see `journalctl -t {name}`");
         }
     }
-    if processes.is_empty() && paths.is_node_only() {
-        bail!(
-            "this node's agent is not running (start it with {})",
-            crate::advice::start(paths)
-        );
-    }
     if processes.is_empty() {
-        bail!(
-            "no cluster runs here (start one with {})",
-            crate::advice::start(paths)
-        );
+        let start = crate::advice::start(paths);
+        if paths.is_node_only() {
+            bail!("this node's agent is not running (start it with {start})");
+        }
+        bail!("no cluster runs here (start one with {start})");
     }
     Ok(machine)
 }
@@ -230,30 +225,26 @@ fn report(choice: &Choice, args: &FormatArgs) -> Result<()> {
     } else {
         None
     };
-    let Machine {
-        processes,
-        services,
-        server,
-    } = machine;
-    if is_text
-        && choice.is_api_only()
-        && let Some(server) = &server
-    {
-        print_server(server);
-    }
-    let backup = server.as_ref().map(|server| &server.backup);
-    let manifests = server.as_ref().and_then(|server| server.manifests.as_ref());
-    match (&cluster, is_text) {
-        (Some(cluster), true) => print_cluster(cluster),
-        (None, true) => {
-            say!(
-                "api      elsewhere: this is a node; for the cluster's status, pass --kubeconfig or run `skiff status` on a server"
-            )
+    let server = machine.server;
+    if is_text {
+        if choice.is_api_only() {
+            server.iter().for_each(print_server);
         }
-        (cluster, false) => say!(
-            "{:#}",
-            json!({ "processes": processes, "services": services, "backup": backup, "manifests": manifests, "cluster": cluster })
-        ),
+        match &cluster {
+            Some(cluster) => print_cluster(cluster),
+            None => say!(
+                "api      elsewhere: this is a node; for the cluster's status, pass --kubeconfig or run `skiff status` on a server"
+            ),
+        }
+    } else {
+        let report = json!({
+            "processes": machine.processes,
+            "services": machine.services,
+            "backup": server.as_ref().map(|server| &server.backup),
+            "manifests": server.as_ref().map(|server| &server.manifests),
+            "cluster": cluster,
+        });
+        say!("{report:#}");
     }
     let has_no_node = cluster.as_ref().is_some_and(|cluster| cluster.nodes.is_empty());
     ensure!(

@@ -57,13 +57,8 @@ pub fn run_if_named() -> Option<ExitCode> {
         _ if is_kind(&program) => return Some(run_kind()),
         _ => return None,
     };
-    match result.and_then(|code| output::finish().map(|()| code)) {
-        Ok(code) => Some(ExitCode::from(u8::try_from(code).unwrap_or(1))),
-        Err(error) => {
-            eprintln!("Error: {}", error_chain(&error));
-            Some(ExitCode::FAILURE)
-        }
-    }
+    let result = result.and_then(|code| output::finish().map(|()| code));
+    Some(output::conclude("Error", result))
 }
 
 fn run_kind() -> ExitCode {
@@ -78,11 +73,7 @@ fn run_kind() -> ExitCode {
             output::finish()
         }
     };
-    if let Err(error) = result {
-        eprintln!("ERROR: {}", error_chain(&error));
-        return ExitCode::FAILURE;
-    }
-    ExitCode::SUCCESS
+    output::conclude("ERROR", result.map(|()| 0))
 }
 
 /// Whether a program has kind's name. Makefiles and pytest-kind add a version to it.
@@ -95,26 +86,24 @@ fn is_kind(program: &Path) -> bool {
 pub fn link(dir: &Path, with_podman: bool) -> Result<()> {
     let binary = std::env::current_exe().context("find skiff's binary")?;
     fs::create_dir_all(dir).with_context(|| format!("create {dir:?}"))?;
-    let path = dir.join("kind");
-    match envtest::link(&binary, &path) {
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            bail!("{path:?} exists, and is not a link to this program: remove it, or choose another folder")
-        }
-        linked => linked.with_context(|| format!("link {path:?} to {binary:?}"))?,
-    }
-    let engines: &[_] = if with_podman {
-        &["docker", "podman"]
-    } else {
-        &["docker"]
+    // It returns false if another file has the name.
+    let create = |path: &Path| match envtest::link(&binary, path) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(false),
+        Err(error) => Err(error).with_context(|| format!("link {path:?} to {binary:?}")),
     };
-    for engine in engines {
+    let path = dir.join("kind");
+    ensure!(
+        create(&path)?,
+        "{path:?} exists, and is not a link to this program: remove it, or choose another folder"
+    );
+    for engine in ["docker"].into_iter().chain(with_podman.then_some("podman")) {
         let path = dir.join(engine);
-        match envtest::link(&binary, &path) {
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => warn(&format!(
+        if !create(&path)? {
+            warn(&format!(
                 "{path:?} stays as it is, so `{engine} exec` does not reach the nodes: link into a folder \
-                 that comes before it in PATH"
-            )),
-            linked => linked.with_context(|| format!("link {path:?} to {binary:?}"))?,
+             that comes before it in PATH"
+            ));
         }
     }
     say!("{}", path.display());
@@ -387,11 +376,9 @@ fn load_images(args: &LoadArgs) -> Result<()> {
     };
     for image in &args.sources {
         let mut import = cluster.skiff();
-        import
-            .args(["image", "import", "--from", engine, "--"])
-            .arg(image);
-        cluster::run(import.stdout(io::stderr()))
-            .with_context(|| format!("failed to load image {image:?}"))?;
+        import.args(["image", "import", "--from", engine, "--"]);
+        let imported = cluster::run(import.arg(image).stdout(io::stderr()));
+        imported.with_context(|| format!("failed to load image {image:?}"))?;
     }
     Ok(())
 }

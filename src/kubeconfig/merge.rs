@@ -34,15 +34,7 @@ pub(super) const MAX_BYTES: u64 = 16 << 20;
 const EMPTY: &str = "apiVersion: v1\nkind: Config\n";
 
 /// An entry of one of the lists `clusters`, `users` and `contexts`.
-type Entry = (&'static str, Value);
-
-/// The origin of the server's address in a merged context.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Address {
-    Default,
-    /// The user chose the address, so the context never counts as stale.
-    Pinned,
-}
+pub(super) type Entry = (&'static str, Value);
 
 /// The cases in which a merged context becomes the current one.
 #[derive(Clone, Copy, PartialEq)]
@@ -51,8 +43,9 @@ pub enum Select {
     Always,
 }
 
-/// Returns the entries for `own` as the context `name`.
-pub(super) fn entries_for(paths: &Paths, own: &str, name: &str, address: Address) -> Result<[Entry; 3]> {
+/// Returns the entries for `own` as the context `name`. If the user has `given` the server's address, the
+/// context never counts as stale.
+pub(super) fn entries_for(paths: &Paths, own: &str, name: &str, given: Option<&str>) -> Result<[Entry; 3]> {
     let mut entries = entries(&parse(own)?, name, &paths.data);
     let [(_, cluster), (_, user), (_, context)] = &mut entries;
     let is_kinds = paths
@@ -62,7 +55,7 @@ pub(super) fn entries_for(paths: &Paths, own: &str, name: &str, address: Address
         user["name"] = name.into();
         context["context"]["user"] = name.into();
     }
-    for (extension, applies) in [(PINNED, address == Address::Pinned), (KIND, is_kinds)] {
+    for (extension, applies) in [(PINNED, given.is_some()), (KIND, is_kinds)] {
         if applies && let Some(extensions) = cluster["cluster"]["extensions"].as_array_mut() {
             extensions.push(json!({"name": extension, "extension": {}}));
         }
@@ -99,10 +92,9 @@ pub(super) fn write(file: &Path, entries: &[Entry; 3], select: Select) -> Result
     Ok((target, merged.text))
 }
 
-/// Merges `own`, a kubeconfig with one user, as the context `name`.
-pub fn run(paths: &Paths, own: &str, name: &str, address: Address) -> Result<()> {
-    let entries = entries_for(paths, own, name, address)?;
-    let (target, text) = write(&target(paths)?, &entries, Select::IfNone)?;
+/// Merges the entries of the context `name` into the user's kubeconfig.
+pub fn run(paths: &Paths, entries: &[Entry; 3], name: &str) -> Result<()> {
+    let (target, text) = write(&target(paths)?, entries, Select::IfNone)?;
     say!("context {name:?} is in {}", target.display());
     let listed = paths_in_variable("KUBECONFIG");
     let is_target = |path: &PathBuf| path.canonicalize().ok() == target.canonicalize().ok();

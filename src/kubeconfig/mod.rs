@@ -16,6 +16,7 @@ mod servers;
 use std::{
     fs::{File, TryLockError},
     net::SocketAddr,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -37,7 +38,7 @@ pub use self::{
     failover::Failover,
     merge::is_generated,
     remove::{remove_merged, remove_merged_from},
-    servers::Servers,
+    servers::{Servers, cluster_of},
 };
 use crate::{
     executor, host,
@@ -72,33 +73,24 @@ pub fn export(paths: &Paths, server: Option<&str>) -> Result<String> {
     servers::with_list(text, &servers::urls_of(staying.map(|member| member.address)))
 }
 
-/// Merges the result of [`export`] into the user's kubeconfig, as the context `name`.
-pub fn merge_as(paths: &Paths, server: Option<&str>, name: &str) -> Result<()> {
-    merge::run(paths, &export(paths, server)?, name, address_of(server))
+/// Returns the entries with which the result of [`export`] is merged, as the context `name`.
+fn entries(paths: &Paths, server: Option<&str>, name: &str) -> Result<[merge::Entry; 3]> {
+    merge::entries_for(paths, &export(paths, server)?, name, server)
 }
 
-fn address_of(server: Option<&str>) -> merge::Address {
-    match server {
-        Some(_) => merge::Address::Pinned,
-        None => merge::Address::Default,
-    }
+/// Merges the result of [`export`] into the user's kubeconfig, as the context `name`.
+pub fn merge_as(paths: &Paths, server: Option<&str>, name: &str) -> Result<()> {
+    merge::run(paths, &entries(paths, server, name)?, name)
 }
 
 /// Merges the result of [`export`] into `file` as the context `name`, and makes that the current one.
-pub fn merge_and_select(
-    paths: &Paths,
-    server: Option<&str>,
-    name: &str,
-    file: &std::path::Path,
-) -> Result<()> {
-    let entries = merge::entries_for(paths, &export(paths, server)?, name, address_of(server))?;
-    merge::write(file, &entries, merge::Select::Always).map(drop)
+pub fn merge_and_select(paths: &Paths, server: Option<&str>, name: &str, file: &Path) -> Result<()> {
+    merge::write(file, &entries(paths, server, name)?, merge::Select::Always).map(drop)
 }
 
 /// Returns the file that [`merge_and_select`] would make of an empty one.
 pub fn export_as(paths: &Paths, server: Option<&str>, name: &str) -> Result<String> {
-    let entries = merge::entries_for(paths, &export(paths, server)?, name, address_of(server))?;
-    Ok(merge::merge("", &entries, merge::Select::Always)?.text)
+    Ok(merge::merge("", &entries(paths, server, name)?, merge::Select::Always)?.text)
 }
 
 /// Returns the end of the administrator's certificate in a client's settings, in seconds since the epoch.
@@ -121,27 +113,28 @@ pub fn export_public(paths: &Paths, server: &str) -> Result<String> {
 }
 
 /// Returns the data directory from which [`merge_as`] has written a cluster entry.
-pub fn merged_from(cluster: &kube::config::Cluster) -> Option<std::path::PathBuf> {
-    let owner = cluster
-        .extensions
-        .iter()
-        .flatten()
-        .find(|named| named.name == merge::OWNER)?;
-    Some(owner.extension["data-dir"].as_str()?.into())
+pub fn merged_from(cluster: &kube::config::Cluster) -> Option<PathBuf> {
+    Some(extension(cluster, merge::OWNER)?["data-dir"].as_str()?.into())
+}
+
+/// Returns the extension of a cluster entry that has this name.
+fn extension<'a>(cluster: &'a kube::config::Cluster, name: &str) -> Option<&'a serde_json::Value> {
+    let mut all = cluster.extensions.iter().flatten();
+    Some(&all.find(|named| named.name == name)?.extension)
 }
 
 /// Merges again into each context of the user's kubeconfig that still has an earlier cluster of this data
 /// directory, or an earlier port.
 pub fn refresh_merged(paths: &Paths) -> Result<()> {
     let own = read(paths)?;
-    merge::stale_contexts(paths, &own)
-        .iter()
-        .flatten()
-        .try_for_each(|name| merge::run(paths, &own, name, merge::Address::Default))
+    for name in merge::stale_contexts(paths, &own).iter().flatten() {
+        merge::run(paths, &merge::entries_for(paths, &own, name, None)?, name)?;
+    }
+    Ok(())
 }
 
 /// Returns the path of the administrator's kubeconfig, after selecting a context that answers.
-pub fn current_path(paths: &Paths) -> Result<std::path::PathBuf> {
+pub fn current_path(paths: &Paths) -> Result<PathBuf> {
     let path = paths.admin_kubeconfig();
     let text = additions::with(&current(paths, &read(paths)?, None)?, &path)?;
     if std::fs::read_to_string(&path).ok().as_ref() != Some(&text) {
@@ -211,14 +204,10 @@ pub async fn own_servers(paths: &Paths) -> Result<Servers> {
     Servers::of_own(&kubeconfig, &local.name).await
 }
 
-/// Returns the client settings of the current context.
-pub async fn current_config(kubeconfig: &Kubeconfig) -> Result<Config> {
-    let context = kubeconfig.current_context.as_ref();
-    config(
-        kubeconfig,
-        context.context("the kubeconfig has no current context")?,
-    )
-    .await
+/// Returns the name of the current context.
+pub fn current_context(kubeconfig: &Kubeconfig) -> Result<&str> {
+    let context = kubeconfig.current_context.as_deref();
+    context.context("the kubeconfig has no current context")
 }
 
 /// Returns the client settings of one context.
@@ -248,44 +237,29 @@ struct AdminKubeconfig {
 impl AdminKubeconfig {
     fn parse(text: &str) -> Result<Self> {
         let parsed = Kubeconfig::from_yaml(text)?;
-        let decode =
-            |base64: &str| -> Result<String> { Ok(String::from_utf8(BASE64_STANDARD.decode(base64)?)?) };
+        let decode = |base64: Option<&str>, field: &str| -> Result<String> {
+            let base64 = base64.with_context(|| format!("the kubeconfig has no {field}"))?;
+            Ok(String::from_utf8(BASE64_STANDARD.decode(base64)?)?)
+        };
         let mut ca_pem = String::new();
         let mut servers = Vec::new();
         for named in &parsed.clusters {
-            let cluster = named
-                .cluster
-                .as_ref()
-                .context("the kubeconfig has an empty cluster entry")?;
-            let ca = cluster
-                .certificate_authority_data
-                .as_deref()
-                .context("the kubeconfig has no CA certificate")?;
-            ca_pem = decode(ca)?;
+            let cluster = named.cluster.clone().unwrap_or_default();
+            ca_pem = decode(cluster.certificate_authority_data.as_deref(), "CA certificate")?;
             servers.push(ServerEndpoint {
                 name: named.name.clone(),
-                url: cluster.server.clone().context("the kubeconfig has no server")?,
+                url: cluster.server.context("the kubeconfig has no server")?,
             });
         }
         let user = parsed.auth_infos.first().context("the kubeconfig has no user")?;
-        let keys = user
-            .auth_info
-            .as_ref()
-            .context("the kubeconfig has no credentials")?;
-        let certificate = keys
-            .client_certificate_data
-            .as_deref()
-            .context("the kubeconfig has no client certificate")?;
-        let key = keys
-            .client_key_data
-            .as_ref()
-            .context("the kubeconfig has no client key")?;
+        let keys = user.auth_info.clone().unwrap_or_default();
+        let key = keys.client_key_data.as_ref().map(|key| key.expose_secret());
         Ok(Self {
             ca_pem,
             user: user.name.clone(),
             identity: pki::Identity {
-                certificate_pem: decode(certificate)?,
-                key_pem: decode(key.expose_secret())?,
+                certificate_pem: decode(keys.client_certificate_data.as_deref(), "client certificate")?,
+                key_pem: decode(key, "client key")?,
             },
             servers,
             current: parsed.current_context.clone().unwrap_or_default(),
@@ -323,13 +297,10 @@ impl AdminKubeconfig {
         let probe = || anyhow::Ok(executor::runtime()?.block_on(first_ready));
         let probed = std::thread::scope(|scope| scope.spawn(probe).join());
         let answers = probed.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-        match answers {
-            Some(name) => self.current = name,
-            None => {
-                eprintln!("skiff: no server is ready");
-                self.current = self.servers[0].name.clone();
-            }
-        }
+        self.current = answers.unwrap_or_else(|| {
+            eprintln!("skiff: no server is ready");
+            self.servers[0].name.clone()
+        });
         Ok(())
     }
 }
@@ -446,7 +417,7 @@ impl Updater {
 
 /// Ignores the failure to renew the kubeconfig at `path` if the disk is full and an earlier one is there. The
 /// cluster must start then: only through it can the pod or volume that filled the disk be deleted.
-pub fn keep_old_on_full_disk(renewed: Result<()>, path: &std::path::Path) -> Result<()> {
+pub fn keep_old_on_full_disk(renewed: Result<()>, path: &Path) -> Result<()> {
     match renewed {
         Err(error) if path.exists() && skiff_support::error_chain::is_disk_full(&*error) => {
             tracing::warn!(?path, "the disk is full; keeping the previous kubeconfig");
@@ -467,24 +438,18 @@ fn places(
     members: &[Record],
     forwarder: Option<u16>,
 ) -> (Vec<ServerEndpoint>, String) {
-    let others: Vec<&Record> = members
-        .iter()
-        .filter(|member| member.id != me && !member.removing)
-        .collect();
+    let is_other = |member: &&Record| member.id != me && !member.removing;
+    let others = Vec::from_iter(members.iter().filter(is_other));
     if others.is_empty() {
         return (vec![ServerEndpoint::only(&local.url)], CLUSTER.into());
     }
-    let is_taken = |name: &str, id: u64| {
-        let mut names = others.iter().map(|other| (other.id, other.name.as_str()));
-        let mut all = names.by_ref().chain([(me, local.name.as_str())]);
-        name == CLUSTER || all.any(|(other, taken)| other != id && taken == name)
-    };
     let name = |name: &str, id: u64| {
-        if is_taken(name, id) {
-            format!("{name}-{id}")
-        } else {
-            name.to_owned()
+        let names = others.iter().map(|other| (other.id, other.name.as_str()));
+        let mut all = names.chain([(me, local.name.as_str())]);
+        if name == CLUSTER || all.any(|(other, taken)| other != id && taken == name) {
+            return format!("{name}-{id}");
         }
+        name.to_owned()
     };
     let own = name(&local.name, me);
     let mut servers = vec![ServerEndpoint {

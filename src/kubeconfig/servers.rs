@@ -72,8 +72,7 @@ impl Servers {
 
     /// Returns the servers of the current context.
     pub async fn of_current(file: &Kubeconfig) -> Result<Self> {
-        let context = file.current_context.as_ref();
-        Self::of(file, context.context("the kubeconfig has no current context")?).await
+        Self::of(file, super::current_context(file)?).await
     }
 
     /// Returns the same servers for an anonymous client, which may not list the members.
@@ -196,35 +195,26 @@ fn cache_path(config: &Config, listed: &[String]) -> Option<PathBuf> {
     // A restored cluster has the CA of its original, and perhaps its address. Its kubeconfig differs in the
     // certificate, and so inherits none of the original's servers.
     let certificate = &config.auth_info.client_certificate_data;
-    let key = json!([
-        config.cluster_url.to_string(),
-        config.root_cert,
-        certificate,
-        listed
-    ]);
+    let url = config.cluster_url.to_string();
+    let key = json!([url, config.root_cert, certificate, listed]);
     let dir = paths::xdg_dir("XDG_CACHE_HOME", ".cache").filter(|dir| dir.is_absolute())?;
-    Some(
-        dir.join("skiff/servers")
-            .join(hex::encode(Sha256::digest(key.to_string()))),
-    )
+    let name = hex::encode(Sha256::digest(key.to_string()));
+    Some(dir.join("skiff/servers").join(name))
 }
 
-fn cluster_of<'a>(file: &'a Kubeconfig, context: &str) -> Option<&'a kube::config::Cluster> {
+/// Returns the cluster entry of a context.
+pub fn cluster_of<'a>(file: &'a Kubeconfig, context: &str) -> Option<&'a kube::config::Cluster> {
     let named = file.contexts.iter().find(|named| named.name == context)?;
     let name = &named.context.as_ref()?.cluster;
-    file.clusters
-        .iter()
-        .find(|named| named.name == *name)?
-        .cluster
-        .as_ref()
+    let named = file.clusters.iter().find(|named| named.name == *name)?;
+    named.cluster.as_ref()
 }
 
 /// Returns the list in the extension of a context's cluster. It is empty if the user has pointed the entry at
 /// an unknown address, which may be a restored copy's.
 fn listed(file: &Kubeconfig, context: &str) -> Option<Vec<String>> {
     let cluster = cluster_of(file, context)?;
-    let mut extensions = cluster.extensions.iter().flatten();
-    let list = &extensions.find(|named| named.name == EXTENSION)?.extension;
+    let list = super::extension(cluster, EXTENSION)?;
     let urls: Vec<String> = serde_json::from_value(list["urls"].clone()).ok()?;
     let server = cluster.server.as_ref()?;
     if list["server"] != *server && !urls.contains(server) {

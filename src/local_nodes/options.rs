@@ -80,14 +80,10 @@ pub fn check_profiles(settings: &Settings, layout: &Layout) -> Result<()> {
 /// Returns the machine's addresses of the API. The kubeconfig always names 127.0.0.1.
 pub fn api_addresses(Settings { server, node, .. }: &Settings) -> Vec<SocketAddr> {
     let covers_loopback = server.listen.is_unspecified() || server.listen == Ipv4Addr::LOCALHOST;
-    let loopback = [
-        (!covers_loopback).then_some(server.port),
-        node.forwarder_port.filter(|port| *port != 0),
-    ];
-    let loopback = loopback
-        .into_iter()
-        .flatten()
-        .map(|port| (Ipv4Addr::LOCALHOST, port).into());
+    let api = (!covers_loopback).then_some(server.port);
+    let forwarder = node.forwarder_port.filter(|port| *port != 0);
+    let on_loopback = |port| (Ipv4Addr::LOCALHOST, port).into();
+    let loopback = api.into_iter().chain(forwarder).map(on_loopback);
     loopback.chain([(server.listen, server.port).into()]).collect()
 }
 
@@ -157,10 +153,8 @@ pub fn of_node(cluster: &Settings, layout: &Layout, id: NodeId) -> Result<Settin
     }
     if id != NodeId::FIRST {
         server.manifests = None;
-        if let Some(log) = server
-            .audit_log_path
-            .as_mut()
-            .filter(|log| log.as_os_str() != "-")
+        if let Some(log) = &mut server.audit_log_path
+            && log.as_os_str() != "-"
         {
             log.as_mut_os_string().push(format!(".{id}"));
         }

@@ -78,10 +78,7 @@ fn ask(node: &Node, yes: bool) -> Result<Consent> {
 /// Returns the ID of the node's server, if it is a member.
 pub(super) fn find_member(cluster: &Paths, name: &str) -> Result<Option<u64>> {
     let answer = with_client(cluster, members::ask)?;
-    let mut members = answer["members"].as_array().into_iter().flatten();
-    Ok(members
-        .find(|member| member["name"] == name)
-        .and_then(|member| member["id"].as_u64()))
+    Ok(members::find(&answer, name).and_then(|member| member["id"].as_u64()))
 }
 
 /// The part of `skiff down --purge` that handles the data of all nodes but the first.

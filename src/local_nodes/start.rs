@@ -200,13 +200,8 @@ impl Starter<'_> {
             let since = agent
                 .is_none_or(|agent| monitor::retired::has_left(&node.paths.run, "agent", agent))
                 .then_some(begun);
-            readiness::wait_for_local_node(
-                self.cluster,
-                &node.paths,
-                &self.layout.name(node.id),
-                since,
-                self.remaining(),
-            )?;
+            let name = self.layout.name(node.id);
+            readiness::wait_for_local_node(self.cluster, &node.paths, &name, since, self.remaining())?;
         }
         if !newcomers.is_empty() {
             self.wait_for_voters(&newcomers)?;
@@ -241,12 +236,8 @@ impl Starter<'_> {
         }
         let settings = options::of_node(&self.settings, self.layout, node.id)?;
         if !node.is_running() {
-            if let Some(dir) = settings
-                .node
-                .volume_dir
-                .clone()
-                .or_else(|| self.remembered_volume_dir(node))
-            {
+            let given = settings.node.volume_dir.clone();
+            if let Some(dir) = given.or_else(|| self.remembered_volume_dir(node)) {
                 volumes::store(&node.paths).use_dir(&dir)?;
             }
             if self.is_server(node.id) {
@@ -332,15 +323,8 @@ impl Starter<'_> {
         let address = self.server_address(node.id);
         if self.is_server(node.id) {
             rejoin::remove_former_member(&server, node, &name)?;
-            members::join(
-                &node.paths,
-                &self.settings.server,
-                &url,
-                &pki.server_token(),
-                name,
-                address,
-            )
-            .map(drop)
+            let token = pki.server_token();
+            members::join(&node.paths, &self.settings.server, &url, &token, name, address).map(drop)
         } else {
             join::join(&node.paths, &url, &pki.join_token(), &name, Some(address.ip()))
         }
@@ -354,10 +338,8 @@ impl Starter<'_> {
             loop {
                 let answer = members::ask(&client).await?;
                 let votes = |node: &&Node| {
-                    let mut members = answer["members"].as_array().into_iter().flatten();
-                    members.any(|member| {
-                        member["name"] == self.layout.name(node.id) && member["role"] == "voter"
-                    })
+                    let member = members::find(&answer, &self.layout.name(node.id));
+                    member.is_some_and(|member| member["role"] == "voter")
                 };
                 if nodes.iter().all(votes) {
                     return Ok(());

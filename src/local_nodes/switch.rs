@@ -3,6 +3,7 @@
 use std::{net::Ipv4Addr, time::Duration};
 
 use anyhow::{Context as _, Result};
+use skiff_control::Component;
 use skiff_node_agent::{
     Stage,
     lan::{self, SwitchConfig},
@@ -56,11 +57,7 @@ pub fn run(cluster: &Paths) -> Result<()> {
         ["server", "agent"].map(|role| Some((node.id.0, node.process(role)?.pid().cast_unsigned())))
     });
     let mut ingress = options::ingress(&settings);
-    if settings
-        .server
-        .disable
-        .contains(&skiff_control::Component::Ingress)
-    {
+    if settings.server.disable.contains(&Component::Ingress) {
         ingress.http_port = None;
         ingress.https_port = None;
     }

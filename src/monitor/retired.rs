@@ -39,9 +39,7 @@ fn records(run: &Path, role: &str) -> impl Iterator<Item = PathBuf> {
 
 /// Returns the retired processes of a role, the oldest first.
 pub fn all(run: &Path, role: &str) -> Vec<Process> {
-    let mut all: Vec<_> = records(run, role)
-        .filter_map(|record| Process::load(&record))
-        .collect();
+    let mut all = Vec::from_iter(records(run, role).filter_map(|record| Process::load(&record)));
     all.sort_by_key(|process| process.start_time());
     all
 }

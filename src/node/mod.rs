@@ -13,7 +13,7 @@ use crate::{
     host::host_name,
     join::NodeCredentials,
     paths::Paths,
-    settings::{FixedSettings, NodeArgs, ProxyMode, SwapBehavior, agent_range},
+    settings::{FixedSettings, NodeArgs, ProxyMode, SwapBehavior, agent_range, values::dns_label},
 };
 
 /// Checks the settings of a node against its machine, and returns the registries of `--private-registry`.
@@ -54,23 +54,16 @@ fn dns_address(service_cidr: Ipv4Net) -> Ipv4Addr {
 
 /// Returns the node name: the given one, else the one it joined with, else the host name as a DNS name.
 pub fn name(given: Option<&str>, paths: &Paths) -> Result<String> {
-    let known = match given {
-        Some(name) => Some(name.to_owned()),
-        None => NodeCredentials::load_unless_corrupt(paths)?.map(|joined| joined.node),
+    let name = if let Some(name) = given {
+        name.to_owned()
+    } else if let Some(joined) = NodeCredentials::load_unless_corrupt(paths)? {
+        joined.node
+    } else {
+        host_name()?.to_lowercase().replace('_', "-")
     };
-    let name = match known {
-        Some(name) => name,
-        None => host_name()?.to_lowercase().replace('_', "-"),
-    };
-    let valid = !name.is_empty()
-        && name.len() <= 63
-        && name
-            .chars()
-            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.')
-        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && name.ends_with(|c: char| c.is_ascii_alphanumeric());
+    // A dot may stand wherever a hyphen may.
     ensure!(
-        valid,
+        dns_label(&name.replace('.', "-")).is_ok(),
         "{name:?} is not a valid node name: use at most 63 lower-case letters, digits, '-' and '.'; give --node-name"
     );
     Ok(name)

@@ -65,10 +65,7 @@ fn read_file(path: &Path) -> Result<Option<String>> {
 
 /// Fails if a unit cannot be read, because [`installed`] would leave it out.
 pub fn check_readable() -> Result<()> {
-    for unit in units::ALL {
-        read(unit)?;
-    }
-    Ok(())
+    units::ALL.into_iter().try_for_each(|unit| read(unit).map(drop))
 }
 
 /// Returns whether `skiff install` wrote this unit for this data directory.
@@ -96,13 +93,10 @@ fn output(program: &str, args: &[&str]) -> Result<String> {
         .stdin(Stdio::null())
         .output()
         .with_context(|| format!("run {}", line()))?;
-    ensure!(
-        output.status.success(),
-        "{}: {}",
-        line(),
-        String::from_utf8_lossy(&output.stderr).trim()
-    );
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    Ok(crate::process::stdout_of(&output)
+        .with_context(line)?
+        .trim()
+        .to_owned())
 }
 
 pub fn systemctl(args: &[&str]) -> Result<String> {

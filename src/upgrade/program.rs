@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File, Permissions},
-    io,
+    io::{self, Read as _},
     os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -45,19 +45,14 @@ pub fn obstacle(program: &Path, is_allowed: bool) -> Option<&'static str> {
     }
 }
 
-/// Returns the SHA-256 of a file in hexadecimal digits. It does not use the file's offset.
-fn digest_of(file: &File) -> io::Result<String> {
+/// Returns the SHA-256 of a newly opened file, in hexadecimal digits.
+fn digest_of(mut file: &File) -> io::Result<String> {
     let mut hasher = Sha256::new();
     let mut buffer = vec![0; 1 << 16];
-    let mut offset = 0;
-    loop {
-        let length = file.read_at(&mut buffer, offset)?;
-        if length == 0 {
-            return Ok(hex::encode(hasher.finalize()));
-        }
+    while let length @ 1.. = file.read(&mut buffer)? {
         hasher.update(&buffer[..length]);
-        offset += length as u64;
     }
+    Ok(hex::encode(hasher.finalize()))
 }
 
 /// The device, inode, size and change time of a file, of which one changes with its content.

@@ -1,7 +1,7 @@
 //! `skiff image import`: into the cluster, into this machine's store, or both.
 
 use anyhow::{Context as _, Result, ensure};
-use skiff_image::{Archive, Import, Progress, Upload};
+use skiff_image::{Archive, ImageStore, Import, Progress, Upload};
 use skiff_protocol::image::Listed;
 use skiff_support::remedy;
 
@@ -21,12 +21,7 @@ use crate::{
 /// tag.
 pub async fn run(target: &Target, source: Source, name: Option<&str>) -> Result<()> {
     let name = name.map(str::to_owned).or(source.name.clone());
-    let count_replaced = || {
-        target
-            .store
-            .as_ref()
-            .map_or(Ok(0), |store| store.count_dangling())
-    };
+    let count_replaced = || target.store.as_ref().map_or(Ok(0), ImageStore::count_dangling);
     let replaced_before = count_replaced()?;
     let progress = Progress::default();
     let read = {
@@ -38,10 +33,7 @@ pub async fn run(target: &Target, source: Source, name: Option<&str>) -> Result<
             let tmp = std::env::var_os("TMPDIR").unwrap_or("/var/tmp".into());
             let spool = store.as_ref().map_or(tmp.as_ref(), |store| store.spool());
             let archive = source.read(name.as_deref(), spool, &progress)?;
-            let import = match store {
-                Some(store) => Some(store.unpack(&archive, &progress)?),
-                None => None,
-            };
+            let import = store.map(|store| store.unpack(&archive, &progress)).transpose()?;
             Ok((archive, import))
         }
     };
@@ -68,12 +60,8 @@ pub async fn run(target: &Target, source: Source, name: Option<&str>) -> Result<
     let names: Vec<String> = match import {
         Some(import) => {
             let first_name = |image: skiff_image::Image| {
-                image
-                    .tags
-                    .into_iter()
-                    .chain(image.digests)
-                    .next()
-                    .unwrap_or(image.id)
+                let mut names = image.tags.into_iter().chain(image.digests);
+                names.next().unwrap_or(image.id)
             };
             import.commit(&pushed)?.into_iter().map(first_name).collect()
         }
@@ -143,11 +131,8 @@ async fn may_stay_local(target: &Target, remote: &Remote, upload: &Upload, error
         {
             // A server that has refused the push may not list its images either. The import then stays on
             // this machine, with a warning.
-            !remote::list(&remote.client)
-                .await
-                .unwrap_or_default()
-                .iter()
-                .any(is_shared)
+            let listed = remote::list(&remote.client).await;
+            !listed.is_ok_and(|images| images.iter().any(is_shared))
         }
         _ => false,
     }

@@ -16,12 +16,10 @@ pub fn print(cluster: &[Listed], local: &[Image]) {
         } else {
             listed.nodes.join(",")
         };
-        let note = match listed {
-            Listed {
-                is_dangling: true, ..
-            } => " (replaced)",
-            Listed { is_at_risk: true, .. } => " (at risk)",
-            _ => "",
+        let note = match (listed.is_dangling, listed.is_at_risk) {
+            (true, _) => " (replaced)",
+            (false, true) => " (at risk)",
+            (false, false) => "",
         };
         for name in &listed.names {
             row(name, id, size, &format!("{nodes}{note}"));

@@ -30,12 +30,8 @@ const ENGINES: [&[&str]; 2] = [&["podman", "buildah", "skopeo"], &["docker"]];
 
 pub async fn run(remote: &Remote, prints_token: bool) -> Result<()> {
     remote.send(Method::GET, "/v2/", Body::empty()).await?;
-    let host = remote
-        .config
-        .cluster_url
-        .authority()
-        .context("the server's URL has no host")?
-        .as_str();
+    let authority = remote.config.cluster_url.authority();
+    let host = authority.context("the server's URL has no host")?.as_str();
     let token = create_token(remote)
         .await
         .context("create the account for pushes")?;
@@ -94,14 +90,10 @@ async fn create_token(remote: &Remote) -> Result<String> {
     let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": TOKEN_DAYS * 86_400}});
     let request =
         Request::post(format!("{ACCOUNTS}/{PUSHER}/token")).header(header::CONTENT_TYPE, "application/json");
-    let issued: Value = remote
-        .client
-        .request(request.body(serde_json::to_vec(&body)?)?)
-        .await?;
-    Ok(issued["status"]["token"]
-        .as_str()
-        .context("the response has no token")?
-        .into())
+    let request = request.body(serde_json::to_vec(&body)?)?;
+    let issued: Value = remote.client.request(request).await?;
+    let token = issued["status"]["token"].as_str();
+    Ok(token.context("the response has no token")?.into())
 }
 
 /// Writes the CA where podman, buildah and skopeo look for this one registry. They ignore `XDG_CONFIG_HOME`
@@ -131,11 +123,5 @@ fn log_in(engine: &str, host: &str, token: &str) -> Result<()> {
     if let Some(mut input) = child.stdin.take() {
         let _ = input.write_all(token.as_bytes());
     }
-    let output = child.wait_with_output()?;
-    ensure!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr).trim()
-    );
-    Ok(())
+    crate::process::stdout_of(&child.wait_with_output()?).map(drop)
 }

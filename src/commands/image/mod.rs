@@ -15,7 +15,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, api::ListParams};
 use skiff_image::{ImageStore, Keyring, Progress, Survey};
-use skiff_protocol::image::Usage;
+use skiff_protocol::image::{Listed, Usage};
 
 pub use self::target::open_store;
 use self::{
@@ -148,12 +148,8 @@ async fn remove_from_cluster(remote: &Remote, reference: &str) -> Result<bool> {
     let name = skiff_image::name(reference)?;
     // Only a listed name with a digest is removed; otherwise the registry would remove the tags of this
     // digest too.
-    if name.contains('@')
-        && !remote::list(&remote.client)
-            .await?
-            .iter()
-            .any(|image| image.names.contains(&name))
-    {
+    let has_name = |image: &Listed| image.names.contains(&name);
+    if name.contains('@') && !remote::list(&remote.client).await?.iter().any(has_name) {
         return Ok(false);
     }
     let mut was_found = remote.remove(&name).await?;

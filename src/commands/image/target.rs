@@ -104,7 +104,7 @@ fn single_threaded<T>(work: impl Future<Output = T>) -> Result<T> {
     let done = executor::local_runtime()?.block_on(work);
     // Joining a thread returns a moment before the kernel has removed it.
     let deadline = std::time::Instant::now() + Duration::from_secs(1);
-    while std::fs::read_dir("/proc/self/task")?.count() > 1 && std::time::Instant::now() < deadline {
+    while skiff_sys::process::thread_count()? > 1 && std::time::Instant::now() < deadline {
         std::thread::yield_now();
     }
     Ok(done)

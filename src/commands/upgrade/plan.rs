@@ -19,8 +19,7 @@ pub enum Target {
 impl Target {
     fn rank(&self) -> u8 {
         match self {
-            Self::Server { is_leader: false, .. } => 0,
-            Self::Server { is_leader: true, .. } => 1,
+            Self::Server { is_leader, .. } => u8::from(*is_leader),
             Self::Node { .. } => 2,
         }
     }

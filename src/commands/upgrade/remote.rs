@@ -207,11 +207,7 @@ impl Remote {
         let status = self.restart(target, before.instance, &restart).await?;
         if let (Target::Node { name, .. }, Some(time)) = (target, last_report) {
             // Another command may have upgraded the agent, and the report may be the new one's.
-            let since = if is_outdated {
-                Some(time + REPORT_RESOLUTION)
-            } else {
-                None
-            };
+            let since = is_outdated.then_some(time + REPORT_RESOLUTION);
             let ready = readiness::wait_for_node(self.client.clone(), name, since, self.timeout).await;
             ready.map_err(|error| anyhow!(printable(&error_chain(&error))))?;
         }

@@ -22,10 +22,8 @@ pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 /// because that server may be the one that answers, and passes on no request.
 pub async fn run(remote: &Remote) -> Result<Vec<(Target, Observation)>> {
     let mut daemons = list(remote).await?;
-    if daemons
-        .iter()
-        .any(|(target, is_earlier)| *is_earlier && target.is_server())
-    {
+    let is_earlier_server = |(target, is_earlier): &(Target, bool)| *is_earlier && target.is_server();
+    if daemons.iter().any(is_earlier_server) {
         daemons.retain(|(_, is_earlier)| *is_earlier);
     }
     let observe = |(target, is_earlier): (Target, bool)| async move {

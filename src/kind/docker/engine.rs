@@ -9,10 +9,10 @@ use std::{
     sync::OnceLock,
 };
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use serde_json::Value;
 
-use crate::{args::Engine, paths};
+use crate::{args::Engine, paths, process};
 
 pub struct RealEngine {
     pub kind: Engine,
@@ -81,10 +81,7 @@ impl RealEngine {
     /// Returns the program's output. Its message is the error if it fails.
     pub fn ask(&self, words: &[impl AsRef<OsStr>]) -> Result<String> {
         let output = self.command(words)?.stdin(Stdio::null()).output();
-        let output = output.with_context(|| format!("run {}", self.kind.program()))?;
-        let message = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{}", message.trim());
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        process::stdout_of(&output.with_context(|| format!("run {}", self.kind.program()))?)
     }
 
     /// Describes a network if `kind` says so, or else any object with this name, containers first.

@@ -12,17 +12,16 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail};
-use rustix::{
-    event::{PollFd, PollFlags, Timespec, poll},
-    process::{Pid, PidfdFlags, pidfd_open},
-};
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 use super::{
     Link, args,
     engine::RealEngine,
     network::{self, NAME},
 };
-use crate::{args::Engine, kind::warn, output::error_chain, topology::network as stored};
+use crate::{
+    args::Engine, kind::warn, output::error_chain, process::wait_readable, topology::network as stored,
+};
 
 /// The name under which skiff runs [`watch`].
 pub const WATCHER: &str = "skiff-container-watcher";
@@ -100,8 +99,7 @@ pub fn watch(words: &[OsString]) -> Result<i32> {
     let base = crate::kind::base()?;
     let begun = Instant::now();
     loop {
-        let pause = Timespec::try_from(SHORTEST_PAUSE.max(begun.elapsed() / 4))?;
-        let has_ended = poll(&mut [PollFd::new(&command, PollFlags::IN)], Some(&pause))? > 0;
+        let has_ended = wait_readable(&command, SHORTEST_PAUSE.max(begun.elapsed() / 4));
         network::adopt(&real, &base)?;
         if has_ended {
             return Ok(0);

@@ -138,11 +138,5 @@ fn run<'a>(cluster: &Cluster, arguments: impl IntoIterator<Item = &'a str>, inpu
         .args(arguments)
         .stdin(input)
         .stdout(Stdio::piped());
-    let output = command.output().context("run skiff")?;
-    ensure!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr).trim()
-    );
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    crate::process::stdout_of(&command.output().context("run skiff")?)
 }
