@@ -335,10 +335,10 @@ mod tests {
 
     #[test]
     fn a_server_without_a_port_has_the_usual_one() {
-        let of = |url: &str| authority(url).unwrap();
-        assert_eq!(of("https://first"), "first:6443");
-        assert_eq!(of("https://first:7443/"), "first:7443");
-        assert_eq!(of("https://[fd00::1]"), "[fd00::1]:6443");
+        let parse = |url: &str| authority(url).unwrap();
+        assert_eq!(parse("https://first"), "first:6443");
+        assert_eq!(parse("https://first:7443/"), "first:7443");
+        assert_eq!(parse("https://[fd00::1]"), "[fd00::1]:6443");
         for wrong in [
             "http://first",
             "https://",

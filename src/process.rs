@@ -37,18 +37,18 @@ pub struct Process {
 
 impl Process {
     /// Returns the process that has this PID, if any.
-    pub fn of(pid: i32) -> Option<Self> {
+    pub fn find(pid: i32) -> Option<Self> {
         let start_time = skiff_sys::process::alive_since(u32::try_from(pid).ok()?)?;
         Some(Self { pid, start_time })
     }
 
     /// Returns the process of a child, unless it has exited.
-    pub fn of_child(child: &Child) -> Option<Self> {
-        Self::of(child.id().cast_signed())
+    pub fn from_child(child: &Child) -> Option<Self> {
+        Self::find(child.id().cast_signed())
     }
 
     pub fn current() -> Option<Self> {
-        Self::of(std::process::id() as i32)
+        Self::find(std::process::id() as i32)
     }
 
     pub fn pid(self) -> i32 {
@@ -106,7 +106,7 @@ impl Process {
     }
 
     pub fn is_alive(self) -> bool {
-        Self::of(self.pid) == Some(self)
+        Self::find(self.pid) == Some(self)
     }
 
     /// Whether the process has been killed but has not exited yet, which takes a while on a busy machine.
@@ -437,7 +437,7 @@ mod tests {
         // The child's arguments become readable a moment after its start, at the latest when it responds.
         child.stdin.as_mut().unwrap().write_all(b"!").unwrap();
         child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
-        let process = Process::of(child.id() as i32).unwrap();
+        let process = Process::find(child.id() as i32).unwrap();
         assert!(process.is_alive() && !process.has_our_program());
         assert_eq!(process.options("cat"), ["-"]);
         assert!(

@@ -37,7 +37,7 @@ pub struct Coverage {
 impl Coverage {
     /// Judges a PersistentVolume. Returns `None` for one of another provisioner, and for one whose files are
     /// about to be deleted with their claim. A cluster that `awaits_confirmation` takes no volume backups.
-    pub fn of(volume: &Value, awaits_confirmation: bool, now: Timestamp) -> Option<Self> {
+    pub fn from_volume(volume: &Value, awaits_confirmation: bool, now: Timestamp) -> Option<Self> {
         let metadata = &volume["metadata"];
         let spec = &volume["spec"];
         let is_released = volume["status"]["phase"] == "Released";
@@ -85,7 +85,7 @@ impl Coverage {
         let mut all = Vec::new();
         for (key, value) in snapshot::values(file, STORE_PREFIX)? {
             let volume = serde_json::from_slice(&value).with_context(|| format!("parse {key:?}"))?;
-            all.extend(Self::of(&volume, awaits_confirmation, now));
+            all.extend(Self::from_volume(&volume, awaits_confirmation, now));
         }
         Ok(all)
     }
@@ -112,7 +112,7 @@ mod tests {
         r#"{"backup": {"order": "1", "snapshot": "f", "time": "2026-01-01T00:00:00Z", "addedBytes": 0}}"#;
 
     fn judge(volume: &Value) -> Option<Coverage> {
-        Coverage::of(volume, false, Timestamp::now())
+        Coverage::from_volume(volume, false, Timestamp::now())
     }
 
     fn volume(placement: &str, report: &str) -> Value {

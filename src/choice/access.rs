@@ -73,7 +73,7 @@ impl Choice {
         if is_own {
             return kubeconfig::own_servers(&self.paths).await;
         }
-        Servers::of_current(&self.kubeconfig(client, None).await?).await
+        Servers::for_current_context(&self.kubeconfig(client, None).await?).await
     }
 
     /// Returns the directories in which a command that administers the cluster may look for its server.
@@ -114,7 +114,7 @@ impl Choice {
             Kubeconfig::read().ok()
         };
         let found = found.context("there is no kubeconfig of a user")?;
-        let servers = Servers::of_current(&found).await?;
+        let servers = Servers::for_current_context(&found).await?;
         if node.exists() {
             let own = Kubeconfig::read_from(node)?;
             let own = kubeconfig::config(&own, kubeconfig::current_context(&own)?).await?;

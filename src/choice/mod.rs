@@ -7,7 +7,7 @@
 //! that leads nowhere *dangles*, and stops a destructive command.
 
 mod access;
-mod lead;
+mod target;
 #[cfg(test)]
 mod tests;
 
@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, bail, ensure};
 
 pub use self::access::Client;
-use self::lead::KubeconfigTarget;
+use self::target::KubeconfigTarget;
 use crate::{
     output::shell_word,
     paths::{self, Paths, is_marked, named},
@@ -135,13 +135,12 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
         Some(file) => std::slice::from_ref(file),
         None => &selectors.ambient,
     };
-    let lead = match reach {
+    let target = match reach {
         Reach::Machine => None,
         _ => KubeconfigTarget::find(files, selectors.context.as_deref(), &selected, &base, reach),
     };
-    let agrees =
-        matches!(&lead, Some(KubeconfigTarget::Local(found)) if paths::is_same(&found.data, &selected.data));
-    let elsewhere = if agrees { None } else { lead };
+    let agrees = matches!(&target, Some(KubeconfigTarget::Local(found)) if paths::is_same(&found.data, &selected.data));
+    let elsewhere = if agrees { None } else { target };
     let has_dirs = agrees || matches!(elsewhere, Some(KubeconfigTarget::Local(_)));
     let exists = selected.has_cluster();
 
@@ -163,18 +162,18 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
             };
             if selectors.is_typed()
                 && is_disputed
-                && let Some(lead) = &elsewhere
+                && let Some(target) = &elsewhere
             {
                 bail!(
                     "--kubeconfig leads to {}, but the other flags select {}: leave out one of them",
-                    lead.describe(),
+                    target.describe(),
                     describe(&selected)
                 );
             }
             true
         }
         _ => match &elsewhere {
-            Some(lead) => follows_ambient(selectors, lead, &selected, &base, (reach, effect))?,
+            Some(target) => follows_ambient(selectors, target, &selected, &base, (reach, effect))?,
             None => false,
         },
     };
@@ -228,7 +227,7 @@ fn refuse_dangling(selectors: &Selectors, selected: &Paths, base: &Paths) -> Res
     if is_chosen || !has_data(selected) {
         return Ok(());
     }
-    if let Some(file) = lead::dangling(&selectors.ambient, &selected.admin_kubeconfig()) {
+    if let Some(file) = target::dangling(&selectors.ambient, &selected.admin_kubeconfig()) {
         bail!(
             "KUBECONFIG names {file:?}, which is missing or selects no cluster, as after a purge; nothing was changed. To act on {}, \
              unset KUBECONFIG or pass {}",
@@ -247,7 +246,7 @@ fn has_data(paths: &Paths) -> bool {
 /// Decides whether a command follows `$KUBECONFIG`, which leads to another cluster than the selected one.
 fn follows_ambient(
     selectors: &Selectors,
-    lead: &KubeconfigTarget,
+    target: &KubeconfigTarget,
     selected: &Paths,
     base: &Paths,
     (reach, effect): (Reach, Effect),
@@ -260,7 +259,7 @@ fn follows_ambient(
         return Ok(false);
     }
     let exists = selected.has_cluster();
-    let (is_local, is_below_base) = match lead {
+    let (is_local, is_below_base) = match target {
         KubeconfigTarget::Local(found) => (true, paths::is_same(found.base(), &base.data)),
         KubeconfigTarget::Remote(_) => (false, false),
     };
@@ -278,7 +277,7 @@ fn follows_ambient(
         };
     let is_api_only = reach == Reach::Api || (reach == Reach::Either && !is_local && may_follow);
     if effect == Effect::Destroys && (exists || (!is_api_only && (may_follow || has_data(selected)))) {
-        let flags = match lead {
+        let flags = match target {
             KubeconfigTarget::Local(found) => format!("{} or {}", flags(found, base), flags(selected, base)),
             KubeconfigTarget::Remote(_) if reach.allows_remote() => {
                 format!("--kubeconfig or {}", flags(selected, base))
@@ -287,7 +286,7 @@ fn follows_ambient(
         };
         bail!(
             "KUBECONFIG leads to {}, but without it this command would act on {}; nothing was changed. Choose with {flags}",
-            lead.describe(),
+            target.describe(),
             describe(selected)
         );
     }

@@ -13,7 +13,7 @@ use crate::{
 
 /// A command's use of this machine's directories.
 #[derive(Clone, Copy)]
-enum Use {
+enum DirectoryUse {
     /// The command only reads them, or changes the cluster through its API.
     Nothing,
     /// The command writes only the record that pairs the two directories, if that is missing.
@@ -30,10 +30,10 @@ impl Command {
         let paths = &choice.paths;
         let cluster = topology::cluster_of(&paths.data).unwrap_or(&paths.data);
         let needed = || match self.use_of(choice) {
-            Use::Nothing => None,
-            Use::Pairs if paths.is_paired() => None,
-            Use::Shares if paths.is_paired() => Some(Mode::Shared),
-            Use::Pairs | Use::Shares | Use::Changes => Some(Mode::Exclusive),
+            DirectoryUse::Nothing => None,
+            DirectoryUse::Pairs if paths.is_paired() => None,
+            DirectoryUse::Shares if paths.is_paired() => Some(Mode::Shared),
+            DirectoryUse::Pairs | DirectoryUse::Shares | DirectoryUse::Changes => Some(Mode::Exclusive),
         };
         while let Some(mode) = needed() {
             let lock = ClusterLock::take(cluster, mode)?;
@@ -46,17 +46,17 @@ impl Command {
     }
 
     /// No arm is a wildcard, so a new command must decide.
-    fn use_of(&self, choice: &Choice) -> Use {
+    fn use_of(&self, choice: &Choice) -> DirectoryUse {
         match self {
-            Self::Up { .. } | Self::Down(_) | Self::Restore(_) => Use::Changes,
-            Self::Install(install) if install.common().dry_run => Use::Nothing,
-            Self::Uninstall(uninstall) if uninstall.dry_run => Use::Nothing,
-            Self::Install(_) | Self::Uninstall(_) => Use::Changes,
+            Self::Up { .. } | Self::Down(_) | Self::Restore(_) => DirectoryUse::Changes,
+            Self::Install(install) if install.common().dry_run => DirectoryUse::Nothing,
+            Self::Uninstall(uninstall) if uninstall.dry_run => DirectoryUse::Nothing,
+            Self::Install(_) | Self::Uninstall(_) => DirectoryUse::Changes,
             Self::Agent(_) => use_of_daemon(&choice.paths),
             Self::Server(server) => match &server.action {
-                None if server.recover => Use::Changes,
+                None if server.recover => DirectoryUse::Changes,
                 None => use_of_daemon(&choice.paths),
-                Some(ServerAction::Reset { .. }) => Use::Changes,
+                Some(ServerAction::Reset { .. }) => DirectoryUse::Changes,
                 Some(
                     ServerAction::List(_)
                     | ServerAction::Remove { .. }
@@ -64,7 +64,7 @@ impl Command {
                     | ServerAction::RotateSecretsKey
                     | ServerAction::RotateKeys { .. }
                     | ServerAction::RevokeNode { .. },
-                ) => Use::Nothing,
+                ) => DirectoryUse::Nothing,
             },
             Self::Node(action) => match action {
                 NodeAction::Add { .. }
@@ -73,41 +73,43 @@ impl Command {
                 | NodeAction::Kill { .. }
                 | NodeAction::Partition(_)
                 | NodeAction::Heal
-                | NodeAction::Remove { .. } => Use::Changes,
-                NodeAction::List(_) | NodeAction::Clean { .. } | NodeAction::SwitchMonitor => Use::Nothing,
+                | NodeAction::Remove { .. } => DirectoryUse::Changes,
+                NodeAction::List(_) | NodeAction::Clean { .. } | NodeAction::SwitchMonitor => {
+                    DirectoryUse::Nothing
+                }
             },
-            Self::Backup(_) if choice.server_paths().is_none() => Use::Nothing,
-            Self::Backup(_) => Use::Shares,
+            Self::Backup(_) if choice.server_paths().is_none() => DirectoryUse::Nothing,
+            Self::Backup(_) => DirectoryUse::Shares,
             Self::Snapshot(snapshot) => match snapshot.command {
-                SnapshotCommand::Restore { .. } => Use::Changes,
+                SnapshotCommand::Restore { .. } => DirectoryUse::Changes,
                 // It opens the store of a stopped server, which could not start meanwhile.
-                SnapshotCommand::Save { .. } => Use::Shares,
-                SnapshotCommand::Inspect { .. } => Use::Nothing,
+                SnapshotCommand::Save { .. } => DirectoryUse::Shares,
+                SnapshotCommand::Inspect { .. } => DirectoryUse::Nothing,
             },
-            Self::Image(_) if choice.is_api_only() => Use::Nothing,
+            Self::Image(_) if choice.is_api_only() => DirectoryUse::Nothing,
             Self::Image(image) => match image.command {
                 ImageCommand::Import { .. }
                 | ImageCommand::Pull { .. }
                 | ImageCommand::Prune { .. }
-                | ImageCommand::Remove { .. } => Use::Shares,
-                ImageCommand::List => Use::Pairs,
-                ImageCommand::Login { .. } => Use::Nothing,
+                | ImageCommand::Remove { .. } => DirectoryUse::Shares,
+                ImageCommand::List => DirectoryUse::Pairs,
+                ImageCommand::Login { .. } => DirectoryUse::Nothing,
             },
             Self::Volume(volume) => match &volume.command {
                 VolumeCommand::Local(
                     LocalVolumeCommand::Import { .. }
                     | LocalVolumeCommand::Delete { .. }
                     | LocalVolumeCommand::Adopt { .. },
-                ) => Use::Shares,
+                ) => DirectoryUse::Shares,
                 VolumeCommand::Local(LocalVolumeCommand::List(_) | LocalVolumeCommand::Export { .. })
-                | VolumeCommand::Claim(_) => Use::Nothing,
+                | VolumeCommand::Claim(_) => DirectoryUse::Nothing,
             },
             // A command that holds the lock waits for these, as it does for `node clean`.
-            Self::Monitor(_) | Self::Switch | Self::StopPods | Self::BackupStep(_) => Use::Nothing,
+            Self::Monitor(_) | Self::Switch | Self::StopPods | Self::BackupStep(_) => DirectoryUse::Nothing,
             // The keeper's `skiff up` and its purge each take the lock. In between, the user's command may.
-            Self::With(_) | Self::Keep { .. } => Use::Nothing,
+            Self::With(_) | Self::Keep { .. } => DirectoryUse::Nothing,
             // The servers that it restarts may be this machine's, and take the lock themselves.
-            Self::Upgrade(_) => Use::Nothing,
+            Self::Upgrade(_) => DirectoryUse::Nothing,
             Self::Check(_)
             | Self::Clusters(_)
             | Self::Completion { .. }
@@ -126,7 +128,7 @@ impl Command {
             | Self::Status(_)
             | Self::SupportBundle { .. }
             | Self::Token(_)
-            | Self::Why(_) => Use::Nothing,
+            | Self::Why(_) => DirectoryUse::Nothing,
         }
     }
 }
@@ -134,12 +136,12 @@ impl Command {
 /// Returns the use that a server or an agent makes until it has recorded its settings, when it gives the lock
 /// up. One that a monitor or systemd starts must not wait, because the holder of the lock may be waiting for
 /// it. That holder has paired the directories.
-fn use_of_daemon(paths: &Paths) -> Use {
+fn use_of_daemon(paths: &Paths) -> DirectoryUse {
     if process::has_monitor(&paths.run) {
-        Use::Nothing
+        DirectoryUse::Nothing
     } else if std::env::var_os("NOTIFY_SOCKET").is_some() {
-        Use::Pairs
+        DirectoryUse::Pairs
     } else {
-        Use::Shares
+        DirectoryUse::Shares
     }
 }

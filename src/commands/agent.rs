@@ -46,7 +46,7 @@ pub fn run(
         // If the notify socket has no listener any more, no file descriptors are stored.
         keeper: notify::socket().ok().flatten(),
     };
-    let start = Start::of_process(paths, given, args.start.forget_flags)?;
+    let start = Start::for_process(paths, given, args.start.forget_flags)?;
     let settings = &start.settings;
     let joining = &start.settings.joining;
     if !args.local_server {

@@ -23,7 +23,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn of(name: Option<String>, paths: &Paths) -> Self {
+    fn read(name: Option<String>, paths: &Paths) -> Self {
         let running = topology::has_processes(paths);
         let server = if running { LocalServer::load(paths) } else { None };
         Self {
@@ -46,10 +46,10 @@ impl Cluster {
 
 /// Lists the clusters without contacting any of them. `base` has the directories of the unnamed cluster.
 pub fn run(base: &Paths, args: &FormatArgs) -> Result<()> {
-    let mut clusters = Vec::from_iter(is_marked(&base.data).then(|| Cluster::of(None, base)));
+    let mut clusters = Vec::from_iter(is_marked(&base.data).then(|| Cluster::read(None, base)));
     for name in named::names(&base.data) {
         let paths = base.named(&name, None)?;
-        clusters.push(Cluster::of(Some(name), &paths));
+        clusters.push(Cluster::read(Some(name), &paths));
     }
     if args.output.is_some() {
         say!("{}", serde_json::to_string_pretty(&clusters)?);

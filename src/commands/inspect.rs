@@ -29,7 +29,7 @@ impl Access {
         let kubeconfig = choice.kubeconfig(choice::Client::Diagnosis, context).await?;
         let context = context.map(str::to_owned).or(kubeconfig.current_context.clone());
         let context = context.context("the kubeconfig has no current context; pass --context")?;
-        let servers = Servers::of(&kubeconfig, &context)
+        let servers = Servers::for_context(&kubeconfig, &context)
             .await
             .with_context(|| format!("load context {context:?}"))?;
         let is_chosen = |cluster: &Paths| {

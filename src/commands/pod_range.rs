@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use ipnet::{IpNet, Ipv4Net};
 use k8s_openapi::api::{
     core::v1::{Namespace, Node},

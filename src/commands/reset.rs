@@ -171,6 +171,8 @@ fn create_dir(dir: &Path) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::server_state::check_finished;
 

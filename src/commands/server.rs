@@ -66,7 +66,7 @@ fn serve(
     upgrade::trial::count_start(Role::Server);
     super::census::start_if_asked();
     given.mask_token();
-    let start = Start::of_process(paths, given, command.start.forget_flags)?;
+    let start = Start::for_process(paths, given, command.start.forget_flags)?;
     start.check_join(true)?;
     let args = &start.settings.server;
     let joining = &start.settings.joining;

@@ -35,7 +35,7 @@ pub const RETAINED: &str = "Volumes that this state was about to delete, or that
 pub fn run(paths: &Paths, args: &SnapshotArgs) -> Result<()> {
     match &args.command {
         SnapshotCommand::Save { file } => {
-            print(&save(paths, file)?);
+            print(&save(file, |out| write(paths, out))?);
             say!("saved {}", file.display());
         }
         SnapshotCommand::Inspect { file } => print(&snapshot::inspect(file)?),
@@ -86,6 +86,16 @@ fn restore(paths: &Paths, file: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Writes a snapshot of the running server, or of the data directory while it is stopped.
+fn write(paths: &Paths, out: &mut File) -> Result<()> {
+    match stopped(paths)? {
+        Some(store) => write_stopped(&store, out),
+        None => {
+            executor::runtime()?.block_on(async { download(&kubeconfig::client(paths).await?, out).await })
+        }
+    }
+}
+
 pub(super) fn write_stopped(store: &Offline, out: &mut File) -> Result<()> {
     let mut out = BufWriter::with_capacity(64 << 10, out);
     let written = store.snapshot().write(&mut out);
@@ -115,20 +125,15 @@ pub fn print(summary: &Summary) {
     }
 }
 
-/// Writes a snapshot of the running server, or of the data directory while it is stopped. It replaces `file`
-/// only once it is complete.
-fn save(paths: &Paths, file: &Path) -> Result<Summary> {
+/// Writes a snapshot with `write`, and replaces `file` only once the snapshot is complete.
+fn save(file: &Path, write: impl FnOnce(&mut File) -> Result<()>) -> Result<Summary> {
     let target = crate::output::regular_file(
         file,
         "a snapshot is verified by reading it back, so give the path of a regular file",
     )?;
-    crate::output::save(&target, |out| {
-        match stopped(paths)? {
-            Some(store) => write_stopped(&store, out)?,
-            None => executor::runtime()?
-                .block_on(async { download(&kubeconfig::client(paths).await?, out).await })?,
-        }
-        verify(out)
+    crate::output::save(&target, |unfinished| {
+        write(unfinished)?;
+        verify(unfinished)
     })
 }
 

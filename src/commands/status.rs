@@ -99,7 +99,7 @@ struct IngressListeners {
 
 impl IngressListeners {
     /// Reads the annotation, and replaces a wildcard address with the one that the node publishes.
-    fn of(node: &Node) -> Option<Self> {
+    fn from_node(node: &Node) -> Option<Self> {
         // The addresses are only shown, so an annotation that does not parse is left out.
         let mut listeners: Self = serde_json::from_str(node.annotations().get(LISTENERS)?).ok()?;
         let listed = node
@@ -271,14 +271,14 @@ pub(super) fn services(paths: &Paths) -> Vec<Service> {
 }
 
 pub(super) fn running(paths: &Paths) -> Vec<ProcessStatus> {
-    let of_role = |role| {
+    let with_role = |role| {
         process::running(&paths.run, role).map(move |process| ProcessStatus {
             role,
             pid: process.pid(),
             memory_bytes: memory(process.pid()),
         })
     };
-    ALL_ROLES.into_iter().flat_map(of_role).collect()
+    ALL_ROLES.into_iter().flat_map(with_role).collect()
 }
 
 /// Asks the API. Without the status of a `server` on this machine, it gets that of the one that answers.
@@ -329,7 +329,7 @@ async fn ask(choice: &Choice, server: &mut Option<ServerStatus>) -> Result<Clust
         volumes,
         unprotected_claims,
         awaits_confirmation,
-        nodes: nodes.into_iter().map(NodeState::of).collect(),
+        nodes: nodes.into_iter().map(NodeState::from_node).collect(),
         pods: PodCount {
             all: pods.len(),
             ready: pods.iter().filter(|pod| pod.is_ready()).count(),
@@ -341,7 +341,7 @@ async fn unprotected_claims(client: &kube::Client, awaits_confirmation: bool) ->
     let listed: Value = requests::get(client, "/api/v1/persistentvolumes").await?;
     let volumes = list(&listed, "items").iter();
     let now = jiff::Timestamp::now();
-    let coverage = volumes.filter_map(|volume| Coverage::of(volume, awaits_confirmation, now));
+    let coverage = volumes.filter_map(|volume| Coverage::from_volume(volume, awaits_confirmation, now));
     let unprotected = coverage.filter(Coverage::is_unprotected);
     let mut claims = Vec::from_iter(unprotected.map(|volume| volume.claim));
     claims.sort();
@@ -349,16 +349,16 @@ async fn unprotected_claims(client: &kube::Client, awaits_confirmation: bool) ->
 }
 
 impl NodeState {
-    fn of(node: Node) -> Self {
+    fn from_node(node: Node) -> Self {
         let ready = node.is_ready();
-        let ingress = IngressListeners::of(&node);
+        let ingress = IngressListeners::from_node(&node);
         let conditions = node.status.and_then(|status| status.conditions);
-        let mut holding = BTreeMap::new();
+        let mut active = BTreeMap::new();
         let mut problems = BTreeMap::new();
         for condition in conditions.into_iter().flatten() {
             let list = match (condition.type_.as_str(), condition.status == "True") {
                 ("Ready", true) => continue,
-                (_, true) => &mut holding,
+                (_, true) => &mut active,
                 ("Ready" | "NodeEgress" | "NodeTunnel" | "CgroupLimits", false) => &mut problems,
                 (_, false) => continue,
             };
@@ -370,7 +370,7 @@ impl NodeState {
         Self {
             name: node.metadata.name.unwrap_or_default(),
             ready,
-            conditions: holding,
+            conditions: active,
             problems,
             ingress,
         }

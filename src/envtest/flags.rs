@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[derive(Parser, Debug)]
-    struct Known {
+    struct KnownFlags {
         #[arg(long)]
         kept: Vec<String>,
     }
@@ -61,7 +61,7 @@ mod tests {
             ("--log-a --v 1", "log-a:true v:1 "),
         ] {
             let line = format!("{other} --kept=a {other} --kept - {other}");
-            let (known, others) = parse::<Known>(line.split(' ').map(Into::into).collect());
+            let (known, others) = parse::<KnownFlags>(line.split(' ').map(Into::into).collect());
             assert_eq!(known.kept, ["a", "-"], "{other}");
             let others = Vec::from_iter(others.iter().map(|(name, value)| format!("{name}:{value} ")));
             assert_eq!(others.concat(), expected.repeat(3));

@@ -34,12 +34,12 @@ pub type Flag = (String, String);
 pub struct Judgement {
     pub disabled_plugins: Vec<Plugin>,
     pub has_node_authorizer: bool,
-    pub unmet: Vec<Unmet>,
+    pub unmet: Vec<UnmetRequest>,
 }
 
 /// A request that skiff does not fulfil.
 #[derive(Debug)]
-pub struct Unmet {
+pub struct UnmetRequest {
     pub flag: String,
     /// The gate or the API, if the flag is a list of those.
     pub item: Option<String>,
@@ -60,7 +60,7 @@ pub fn api_server(flags: &[Flag], version: KubernetesVersion) -> Result<Judgemen
         } else if !is_listed(HARMLESS, flag) {
             bail!("--{flag} is not supported, and ignoring it might weaken access control");
         } else if !is_listed(IN_FORCE, &format!("{flag}={value}")) {
-            unmet.push(Unmet {
+            unmet.push(UnmetRequest {
                 flag: flag.clone(),
                 item: None,
                 stays_on: false,
@@ -91,7 +91,7 @@ pub fn api_server(flags: &[Flag], version: KubernetesVersion) -> Result<Judgemen
 ///
 /// # Errors
 /// Fails on an item whose value is no boolean.
-pub fn switches(flag: &str, list: &str, version: KubernetesVersion) -> Result<Vec<Unmet>> {
+pub fn switches(flag: &str, list: &str, version: KubernetesVersion) -> Result<Vec<UnmetRequest>> {
     let holds = match flag {
         "feature-gates" => features::gate_holds,
         "runtime-config" => features::api_holds,
@@ -108,7 +108,7 @@ pub fn switches(flag: &str, list: &str, version: KubernetesVersion) -> Result<Ve
                 .with_context(|| format!("--{flag}: {name} is neither true nor false"))?,
         };
         if !holds(name, is_on, version) {
-            unmet.push(Unmet {
+            unmet.push(UnmetRequest {
                 flag: flag.to_owned(),
                 item: Some(name.to_owned()),
                 stays_on: !is_on,

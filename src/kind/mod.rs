@@ -334,8 +334,8 @@ fn list_clusters(base: &Paths) -> Result<()> {
     Ok(())
 }
 
-fn list_nodes(base: &Paths, name: &str, of_all: bool) -> Result<()> {
-    let clusters = if of_all {
+fn list_nodes(base: &Paths, name: &str, all_clusters: bool) -> Result<()> {
+    let clusters = if all_clusters {
         Cluster::all(base)?
     } else {
         vec![Cluster::new(base, name)?]
@@ -345,7 +345,7 @@ fn list_nodes(base: &Paths, name: &str, of_all: bool) -> Result<()> {
         nodes.extend(cluster.nodes()?);
     }
     match &nodes[..] {
-        [] if of_all => eprintln!("No kind nodes for any cluster."),
+        [] if all_clusters => eprintln!("No kind nodes for any cluster."),
         [] => eprintln!("No kind nodes found for cluster {name:?}."),
         _ => say!("{}", nodes.join("\n")),
     }

@@ -121,7 +121,9 @@ mod tests {
         std::fs::write(&file, edited.to_string()).unwrap();
         assert_eq!(rewrite(generated("skiff")), edited);
         let names = Vec::from_iter(
-            items(&rewrite(generated("moved")), "clusters").map(|entry| entry["name"].clone()),
+            items(&rewrite(generated("moved")), "clusters")
+                .iter()
+                .map(|entry| entry["name"].clone()),
         );
         assert_eq!(names, ["moved", "other"]);
 

@@ -86,9 +86,9 @@ impl Server {
 }
 
 /// Asks for new probes when it is dropped, as when a caller stops waiting for a server that hangs.
-struct Unanswered<'a>(Option<&'a AtomicBool>);
+struct ProbeOnDrop<'a>(Option<&'a AtomicBool>);
 
-impl Drop for Unanswered<'_> {
+impl Drop for ProbeOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(needs_probe) = self.0 {
             needs_probe.store(true, Relaxed);
@@ -170,12 +170,12 @@ impl Shared {
             let index = self.choose().await?;
             let server = &self.servers[index];
             let copy = body.try_clone();
-            let mut unanswered = Unanswered(Some(&self.needs_probe));
+            let mut guard = ProbeOnDrop(Some(&self.needs_probe));
             let sent = server
                 .client()?
                 .send(Request::from_parts(head.clone(), body))
                 .await;
-            unanswered.0.take();
+            guard.0.take();
             let error = match sent {
                 Ok(response) => {
                     if response.status() == StatusCode::SERVICE_UNAVAILABLE {

@@ -167,7 +167,7 @@ pub async fn node_client(paths: &Paths) -> Result<Client> {
     let kubeconfig = Kubeconfig::read_from(&path).with_context(|| format!("read {path:?}"))?;
     let mut config = config(&kubeconfig, CLUSTER).await?;
     if let Some(port) = forwarder(paths) {
-        config.cluster_url = forwarder_place(port).url.parse()?;
+        config.cluster_url = forwarder_endpoint(port).url.parse()?;
     }
     Ok(Client::try_from(config)?)
 }
@@ -201,7 +201,7 @@ pub async fn own_servers(paths: &Paths) -> Result<Servers> {
     let kubeconfig = Kubeconfig::from_yaml(&read(paths)?).context("parse the kubeconfig")?;
     let local = kubeconfig.contexts.first();
     let local = local.context("the kubeconfig has no context")?;
-    Servers::of_own(&kubeconfig, &local.name).await
+    Servers::for_own_server(&kubeconfig, &local.name).await
 }
 
 /// Returns the name of the current context.
@@ -281,7 +281,7 @@ impl AdminKubeconfig {
             return Ok(());
         }
         if let Some(port) = forwarder(paths) {
-            self.servers.insert(1, forwarder_place(port));
+            self.servers.insert(1, forwarder_endpoint(port));
             self.current = CLUSTER.into();
             return Ok(());
         }
@@ -330,7 +330,7 @@ fn forwarder(paths: &Paths) -> Option<u16> {
     }
 }
 
-fn forwarder_place(port: u16) -> ServerEndpoint {
+fn forwarder_endpoint(port: u16) -> ServerEndpoint {
     ServerEndpoint::only(format!("https://127.0.0.1:{port}"))
 }
 
@@ -356,7 +356,7 @@ impl Updater {
     /// # Errors
     /// Fails if no certificate can be issued, or the file cannot be written.
     pub fn start(paths: &Paths, pki: Arc<Pki>, address: SocketAddr, identity: &Identity) -> Result<Self> {
-        let mut keeper = Self {
+        let mut updater = Self {
             paths: paths.clone(),
             ca: pki.follow_ca(),
             issued: issue(&pki)?,
@@ -369,8 +369,8 @@ impl Updater {
             me: identity.id,
             written: String::new(),
         };
-        keep_old_on_full_disk(keeper.write(&identity.members), &paths.admin_kubeconfig())?;
-        Ok(keeper)
+        keep_old_on_full_disk(updater.write(&identity.members), &paths.admin_kubeconfig())?;
+        Ok(updater)
     }
 
     /// Rewrites the kubeconfig when the members or the CA change, well before the certificate expires, and
@@ -402,8 +402,8 @@ impl Updater {
 
     fn write(&mut self, members: &[Record]) -> Result<()> {
         let (servers, current) = match self.switch_port {
-            Some(port) => (vec![forwarder_place(port)], CLUSTER.into()),
-            None => places(&self.local, self.me, members, forwarder(&self.paths)),
+            Some(port) => (vec![forwarder_endpoint(port)], CLUSTER.into()),
+            None => endpoints(&self.local, self.me, members, forwarder(&self.paths)),
         };
         let text = pki::kubeconfig(&self.pki.ca_pem(), &servers, &current, USER, &self.issued.1);
         if text != self.written {
@@ -432,7 +432,7 @@ fn issue(pki: &Pki) -> Result<(SystemTime, pki::Identity)> {
 }
 
 /// Returns the servers, this machine's first, and the name of the current one.
-fn places(
+fn endpoints(
     local: &ServerEndpoint,
     me: u64,
     members: &[Record],
@@ -456,7 +456,7 @@ fn places(
         name: own.clone(),
         url: local.url.clone(),
     }];
-    servers.extend(forwarder.map(forwarder_place));
+    servers.extend(forwarder.map(forwarder_endpoint));
     servers.extend(others.iter().map(|other| ServerEndpoint {
         name: name(&other.name, other.id),
         url: format!("https://{}", other.address),
@@ -490,15 +490,15 @@ mod tests {
             name: "a".into(),
             url: "https://127.0.0.1:6443".into(),
         };
-        let (alone, current) = places(&local, 1, &[member(1, "a")], Some(6440));
+        let (alone, current) = endpoints(&local, 1, &[member(1, "a")], Some(6440));
         assert_eq!((names(&alone), current.as_str()), (vec!["skiff"], "skiff"));
         assert_eq!(alone[0].url, local.url);
 
         let three = [member(1, "a"), member(2, "b"), member(3, "c")];
-        let (servers, current) = places(&local, 1, &three, None);
+        let (servers, current) = endpoints(&local, 1, &three, None);
         assert_eq!((names(&servers), current.as_str()), (vec!["a", "b", "c"], "a"));
         assert_eq!(servers[2].url, "https://10.0.0.3:6443");
-        let (servers, current) = places(&local, 1, &three, Some(6440));
+        let (servers, current) = endpoints(&local, 1, &three, Some(6440));
         assert_eq!(
             (names(&servers), current.as_str()),
             (vec!["a", "skiff", "b", "c"], "skiff")
@@ -507,7 +507,7 @@ mod tests {
 
         let mut same = [member(1, "a"), member(2, "a"), member(3, "skiff"), member(4, "d")];
         same[3].removing = true;
-        let (servers, current) = places(&local, 1, &same, None);
+        let (servers, current) = endpoints(&local, 1, &same, None);
         assert_eq!(
             (names(&servers), current.as_str()),
             (vec!["a-1", "a-2", "skiff-3"], "a-1")

@@ -202,8 +202,8 @@ fn selects_merged_context(config: &Value, all: &[&Value], data: &Path) -> bool {
     let name = &config["current-context"];
     let is_merged_in = |file: &Value| Some(is_merged_context(file, find(file, "contexts", name)?, data));
     is_merged_in(config).unwrap_or_else(|| {
-        let verdicts = Vec::from_iter(all.iter().filter_map(|file| is_merged_in(file)));
-        !verdicts.is_empty() && !verdicts.contains(&false)
+        let answers = Vec::from_iter(all.iter().filter_map(|file| is_merged_in(file)));
+        !answers.is_empty() && !answers.contains(&false)
     })
 }
 
@@ -442,9 +442,9 @@ mod tests {
         let ours = merged("", "skiff", DATA);
         let [first, _] = removed(["a: b\r\ncurrent-context: skiff # mine\nc: d", &ours]);
         assert_eq!(first, "a: b\r\ncurrent-context: \"\" # mine\nc: d");
-        let namesake = merged("", "skiff", "/nonexistent/other");
-        let [first, second, third] = removed([&namesake, &ours, "not: [valid"]);
-        assert_eq!((first, third.as_str()), (namesake, "not: [valid"));
+        let same_name = merged("", "skiff", "/nonexistent/other");
+        let [first, second, third] = removed([&same_name, &ours, "not: [valid"]);
+        assert_eq!((first, third.as_str()), (same_name, "not: [valid"));
         assert!(!second.contains("skiff"), "{second}");
     }
 

@@ -41,11 +41,11 @@ pub struct Servers {
 
 impl Servers {
     /// Returns the servers of a context in any kubeconfig. It contacts none.
-    pub async fn of(file: &Kubeconfig, context: &str) -> Result<Self> {
+    pub async fn for_context(file: &Kubeconfig, context: &str) -> Result<Self> {
         let config = super::config(file, context).await?;
         let listed = match listed(file, context) {
             Some(listed) => listed,
-            None if starts_with_this_machine(file) => of_contexts(file, context),
+            None if starts_with_this_machine(file) => urls_in_contexts(file, context),
             None => Vec::new(),
         };
         let cache = cache_path(&config, &listed);
@@ -71,8 +71,8 @@ impl Servers {
     }
 
     /// Returns the servers of the current context.
-    pub async fn of_current(file: &Kubeconfig) -> Result<Self> {
-        Self::of(file, super::current_context(file)?).await
+    pub async fn for_current_context(file: &Kubeconfig) -> Result<Self> {
+        Self::for_context(file, super::current_context(file)?).await
     }
 
     /// Returns the same servers for an anonymous client, which may not list the members.
@@ -83,9 +83,9 @@ impl Servers {
     }
 
     /// Returns the servers of the kubeconfig that this machine's server keeps up to date.
-    pub(super) async fn of_own(file: &Kubeconfig, context: &str) -> Result<Self> {
+    pub(super) async fn for_own_server(file: &Kubeconfig, context: &str) -> Result<Self> {
         let config = super::config(file, context).await?;
-        Ok(Self::new(config, &of_contexts(file, context), None))
+        Ok(Self::new(config, &urls_in_contexts(file, context), None))
     }
 
     fn new(config: Config, urls: &[String], cache: Option<PathBuf>) -> Self {
@@ -233,7 +233,7 @@ fn starts_with_this_machine(file: &Kubeconfig) -> bool {
 
 /// Returns the addresses of the contexts that skiff has written together with `context`. A context that the
 /// user has made may lead to a restored copy, which has the same CA and accepts the same user.
-fn of_contexts(file: &Kubeconfig, context: &str) -> Vec<String> {
+fn urls_in_contexts(file: &Kubeconfig, context: &str) -> Vec<String> {
     let is_own = |named: &&kube::config::NamedContext| {
         let entry = named.context.as_ref();
         entry.is_some_and(|entry| entry.cluster == named.name && entry.user.as_deref() == Some(USER))
@@ -270,7 +270,7 @@ mod tests {
     }
 
     async fn others(text: &str) -> Vec<String> {
-        let servers = Servers::of(&Kubeconfig::from_yaml(text).unwrap(), CLUSTER)
+        let servers = Servers::for_context(&Kubeconfig::from_yaml(text).unwrap(), CLUSTER)
             .await
             .unwrap();
         Vec::from_iter(servers.others.iter().map(|url| url.host().unwrap().to_owned()))
@@ -328,7 +328,7 @@ mod tests {
     #[tokio::test]
     async fn a_client_knows_the_end_of_the_administrators_certificate() {
         let file = Kubeconfig::from_yaml(&kubeconfig(&["https://127.0.0.1:1"])).unwrap();
-        let servers = Servers::of_current(&file).await.unwrap();
+        let servers = Servers::for_current_context(&file).await.unwrap();
         let end = crate::kubeconfig::administrator_expiry(&servers.config).unwrap();
         let days = (end - jiff::Timestamp::now().as_second()) / (24 * 3600);
         assert!((89..=90).contains(&days), "{days}");

@@ -47,7 +47,7 @@ pub fn check(Settings { server, node, .. }: &Settings) -> Result<()> {
 pub fn check_profiles(settings: &Settings, layout: &Layout) -> Result<()> {
     for (id, profile) in &layout.profiles {
         crate::node::check_labels(profile.labels.keys())?;
-        of_node(settings, layout, *id)?;
+        for_node(settings, layout, *id)?;
     }
     // The sockets stay open until the end, so that two mappings of one port are found too.
     let mut sockets = Vec::new();
@@ -105,7 +105,7 @@ pub fn ingress(settings: &Settings) -> IngressConfig {
 }
 
 /// Returns the settings of a node's monitor.
-pub fn of_node(cluster: &Settings, layout: &Layout, id: NodeId) -> Result<Settings> {
+pub fn for_node(cluster: &Settings, layout: &Layout, id: NodeId) -> Result<Settings> {
     let mut settings = match layout.profiles.get(&id) {
         Some(profile) if !profile.settings.is_empty() => cluster.with(&profile.settings)?,
         _ => cluster.clone(),

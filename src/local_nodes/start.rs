@@ -234,7 +234,7 @@ impl Starter<'_> {
             Some(_) => return Ok(None),
             None => {}
         }
-        let settings = options::of_node(&self.settings, self.layout, node.id)?;
+        let settings = options::for_node(&self.settings, self.layout, node.id)?;
         if !node.is_running() {
             let given = settings.node.volume_dir.clone();
             if let Some(dir) = given.or_else(|| self.remembered_volume_dir(node)) {

@@ -113,7 +113,7 @@ impl Launch {
             .stderr(log)
             .spawn()
             .context("start the monitor")?;
-        let process = Process::of_child(&monitor);
+        let process = Process::from_child(&monitor);
         if let Some(process) = process {
             process.save(&process::file(&paths.run, role))?;
         }

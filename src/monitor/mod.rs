@@ -242,7 +242,7 @@ impl Child {
         command.arg(self.role).args(&self.arguments);
         let child = spawn_child(command, notify, kept, Some(log));
         let child = child.with_context(|| format!("start the {}", self.role))?;
-        let process = Process::of_child(&child);
+        let process = Process::from_child(&child);
         if let Some(process) = process
             && let Err(error) = process.save(&process::file(&paths.run, self.role))
         {
@@ -472,7 +472,7 @@ mod tests {
             .status();
         assert!(copied.unwrap().success());
         let mut child = Command::new(&program).arg("1000").spawn().unwrap();
-        let left = Process::of(child.id() as i32).unwrap();
+        let left = Process::find(child.id() as i32).unwrap();
         left.save(&process::file(&paths.run, "agent")).unwrap();
         let adopted = || {
             let mut child = Child::adopt(&paths, "agent", Vec::new());

@@ -126,7 +126,7 @@ fn can_create_scope(more: &[&str]) -> bool {
         .spawn();
     // Without systemd-run there are no scopes.
     let Ok(mut child) = child else { return false };
-    if Process::of_child(&child).is_some_and(|running| !running.wait(MANAGER_TIMEOUT)) {
+    if Process::from_child(&child).is_some_and(|running| !running.wait(MANAGER_TIMEOUT)) {
         // The call fails if the program has just exited.
         let _ = child.kill();
     }

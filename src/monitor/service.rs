@@ -55,7 +55,7 @@ pub fn run(paths: &Paths, started: impl FnOnce()) -> Result<i32> {
     started();
     // A failure only costs memory.
     let _ = skiff_sys::process::forget_unused_pages();
-    while let Some(agent) = Process::of_child(&child) {
+    while let Some(agent) = Process::from_child(&child) {
         if retired::has_left(run, ROLE, agent) && agent.is_alive() {
             return Ok(0);
         }

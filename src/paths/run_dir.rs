@@ -336,7 +336,7 @@ mod tests {
             .stdin(lock)
             .spawn()
             .unwrap();
-        let server = Process::of(child.id() as i32).unwrap();
+        let server = Process::find(child.id() as i32).unwrap();
         server.save(&process::file(&paths.run, "server")).unwrap();
         let found = locator.find(&paths.data, false, None);
         let other = usage(&paths.run, &at("other"));

@@ -32,8 +32,8 @@ pub fn recover(paths: &Paths, options: &[String], slot: Option<Slot>) -> Result<
     }
     // The monitor of a named cluster has its slot's values as flags, and would pin them.
     let may_ask_monitor = slot.is_none();
-    let server = of_role(paths, "server", units::SERVER, may_ask_monitor)?;
-    let agent = of_role(paths, "agent", units::AGENT, may_ask_monitor)?;
+    let server = read_role(paths, "server", units::SERVER, may_ask_monitor)?;
+    let agent = read_role(paths, "agent", units::AGENT, may_ask_monitor)?;
     settings.retain(|name, _| {
         Key::named(name).is_some_and(|key| {
             let is_outdated =
@@ -52,8 +52,8 @@ pub fn add_missing(paths: &Paths, recorded: &mut Layer) -> Result<()> {
     if paths.data.join(names::LAYOUT).exists() {
         return Ok(());
     }
-    let mut found = of_role(paths, "server", units::SERVER, true)?.unwrap_or_default();
-    found.extend(of_role(paths, "agent", units::AGENT, true)?.unwrap_or_default());
+    let mut found = read_role(paths, "server", units::SERVER, true)?.unwrap_or_default();
+    found.extend(read_role(paths, "agent", units::AGENT, true)?.unwrap_or_default());
     found.extend(exposure::closing(recorded).map(|entry| (LOCAL_ONLY.to_owned(), entry.clone())));
     drop_implied(&mut found)?;
     for (key, entry) in layer::entries(&found).filter(|(key, entry)| key.is_remembered(entry)) {
@@ -94,7 +94,7 @@ fn drop_implied(settings: &mut Layer) -> Result<()> {
 }
 
 /// Returns the settings of the server or the agent, if it runs or is installed.
-fn of_role(paths: &Paths, role: &str, unit: &str, may_ask_monitor: bool) -> Result<Option<Layer>> {
+fn read_role(paths: &Paths, role: &str, unit: &str, may_ask_monitor: bool) -> Result<Option<Layer>> {
     let supervised = process::Process::load(&process::file(&paths.run, role));
     for running in process::running(&paths.run, role) {
         let is_supervised = Some(running) == supervised;
@@ -118,10 +118,10 @@ fn of_role(paths: &Paths, role: &str, unit: &str, may_ask_monitor: bool) -> Resu
     let Some(text) = systemd::read(unit)?.filter(|text| systemd::is_ours(text, paths)) else {
         return Ok(None);
     };
-    of_unit(&text, role).map(Some).with_context(|| unit.to_owned())
+    parse_unit(&text, role).map(Some).with_context(|| unit.to_owned())
 }
 
-pub(super) fn of_unit(text: &str, role: &str) -> Result<Layer> {
+pub(super) fn parse_unit(text: &str, role: &str) -> Result<Layer> {
     let words = units::started_words(text).context("it has no command")?;
     let flags = words.into_iter().skip_while(|word| word != role).skip(1);
     parse(&Vec::from_iter(flags), Path::new("/"))

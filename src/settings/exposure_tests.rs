@@ -12,7 +12,7 @@ impl Machine {
     /// Starts as `skiff up` does, on a cluster that another machine has joined or not.
     fn up_beside(&self, line: &str, phase: Phase, has_other_machines: bool) -> Result<Start> {
         let given = self.given(line)?;
-        let start = Start::of_up(&self.paths, &given, phase, false, || Ok(has_other_machines))?;
+        let start = Start::for_up(&self.paths, &given, phase, false, || Ok(has_other_machines))?;
         start.record(&self.paths);
         std::fs::create_dir_all(self.paths.data.join("store"))?;
         Ok(start)
@@ -151,7 +151,7 @@ fn a_cluster_whose_machines_are_unknown_starts_only_with_a_flag() {
     machine.inherit(&serde_json::json!({}));
     let up = |line: &str| {
         let given = machine.given(line).unwrap();
-        Start::of_up(&machine.paths, &given, Phase::Stopped, false, || {
+        Start::for_up(&machine.paths, &given, Phase::Stopped, false, || {
             anyhow::bail!("unreadable")
         })
     };

@@ -83,11 +83,11 @@ impl FixedSettings {
 
     /// Returns the flags of the settings in which `other` differs.
     fn flags_unlike(&self, other: &Self) -> String {
-        let flags = |of: &Self| {
+        let flags = |fixed: &Self| {
             [
-                format!("--cluster-cidr {}", of.cluster_cidr),
-                format!("--service-cidr {}", of.service_cidr),
-                format!("--cluster-domain {}", of.cluster_domain),
+                format!("--cluster-cidr {}", fixed.cluster_cidr),
+                format!("--service-cidr {}", fixed.service_cidr),
+                format!("--cluster-domain {}", fixed.cluster_domain),
             ]
         };
         let others = flags(other);

@@ -83,7 +83,7 @@ impl Settings {
     }
 
     /// Parses the command line of processes that already run, and that another release may have started.
-    pub fn of_running(words: &[String]) -> anyhow::Result<Self> {
+    pub fn from_running(words: &[String]) -> anyhow::Result<Self> {
         Self::from_arguments(words).map_err(|error| {
             let reason = merge::reason(&error);
             anyhow::anyhow!("the running cluster has options that this version does not support: {reason}")

@@ -80,7 +80,7 @@ impl Start {
     /// Resolves the settings of `skiff up` as [`Self::resolve`] does. That command gives a named cluster its
     /// ports, and closes a cluster by default. `has_other_machines` is asked only about a cluster that has
     /// been open without `--lan`.
-    pub fn of_up(
+    pub fn for_up(
         paths: &Paths,
         given: &GivenSettings,
         phase: Phase,
@@ -146,7 +146,7 @@ impl Start {
 
     /// Resolves the settings of `skiff server` or `skiff agent`. Under a monitor, their command line is
     /// complete.
-    pub fn of_process(paths: &Paths, given: &GivenSettings, forget_flags: bool) -> Result<Self> {
+    pub fn for_process(paths: &Paths, given: &GivenSettings, forget_flags: bool) -> Result<Self> {
         if !process::has_monitor(&paths.run) {
             return Self::resolve(paths, given, Starter::Service, forget_flags);
         }

@@ -452,12 +452,12 @@ fn the_flags_that_release_0_4_0_wrote_down_are_kept() {
 
 #[test]
 fn the_flags_in_the_units_of_release_0_4_0_are_recovered() {
-    let of = |role: &str| {
+    let flags_in_unit = |role: &str| {
         let unit = std::fs::read_to_string(format!("{GOLDEN}/skiff-{role}.service")).unwrap();
-        flags(&earlier_releases::of_unit(&unit, role).unwrap())
+        flags(&earlier_releases::parse_unit(&unit, role).unwrap())
     };
-    assert_eq!(of("server"), GOLDEN_PROTECTIONS);
-    assert_eq!(of("agent"), "--local-only --max-pods=37");
+    assert_eq!(flags_in_unit("server"), GOLDEN_PROTECTIONS);
+    assert_eq!(flags_in_unit("agent"), "--local-only --max-pods=37");
 }
 
 #[test]
@@ -527,7 +527,7 @@ fn a_setting_that_only_a_running_process_has_is_recorded_before_it_stops() {
     // The child's arguments are readable once it has written.
     child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
     std::fs::create_dir(&machine.paths.run).unwrap();
-    let server = crate::process::Process::of(child.id().cast_signed()).unwrap();
+    let server = crate::process::Process::find(child.id().cast_signed()).unwrap();
     server
         .save(&crate::process::file(&machine.paths.run, "server"))
         .unwrap();

@@ -227,10 +227,10 @@ impl Layout {
 
     /// Returns the machine's ports that lead to a node.
     pub fn mapped_ports(&self) -> Vec<lan::MappedPort> {
-        let of_node = |(id, profile): (&NodeId, &Profile)| {
+        let ports_of_node = |(id, profile): (&NodeId, &Profile)| {
             Vec::from_iter(profile.ports.iter().map(|port| port.at(self.address(*id))))
         };
-        self.profiles.iter().flat_map(of_node).collect()
+        self.profiles.iter().flat_map(ports_of_node).collect()
     }
 
     /// Returns the nodes that have a server and are not being removed.

@@ -38,21 +38,21 @@ const FORMAT: Format = Format {
 pub type Containers = BTreeMap<Ipv4Addr, Container>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Stored {
+struct NetworkFile {
     containers: Containers,
     /// The addresses that containers have released, the earliest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    released: Vec<Released>,
+    released: Vec<ReleasedAddress>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Released {
+struct ReleasedAddress {
     address: Ipv4Addr,
     /// The container's name and aliases, without its ID.
     names: Vec<String>,
 }
 
-impl Stored {
+impl NetworkFile {
     fn address_of(&self, name: &str) -> Option<Ipv4Addr> {
         let mut all = self.containers.iter();
         all.find(|(_, container)| container.names.first().is_some_and(|own| own == name))
@@ -78,7 +78,8 @@ impl Stored {
     }
 
     fn choose_address(&self, names: &[String]) -> Option<Ipv4Addr> {
-        let is_succeeded = |released: &&Released| released.names.iter().all(|name| names.contains(name));
+        let is_succeeded =
+            |released: &&ReleasedAddress| released.names.iter().all(|name| names.contains(name));
         if let Some(released) = self.released.iter().rfind(is_succeeded) {
             return Some(released.address);
         }
@@ -100,7 +101,7 @@ impl Stored {
             let aliases = names.split_off(1);
             names.extend(aliases.into_iter().filter(|alias| *alias != id));
         }
-        self.released.push(Released { address, names });
+        self.released.push(ReleasedAddress { address, names });
     }
 
     /// Replaces or removes a record, if it still is as `known`.
@@ -223,7 +224,7 @@ pub fn containers(base: &Paths) -> Result<Containers> {
     Ok(read(&base.data)?.containers)
 }
 
-fn read(base: &Path) -> Result<Stored> {
+fn read(base: &Path) -> Result<NetworkFile> {
     Ok(FORMAT.read(&named::data_dir(base, FILE))?.unwrap_or_default())
 }
 
@@ -265,7 +266,7 @@ fn has_clusters(base: &Path) -> bool {
     !named::names(base).is_empty()
 }
 
-fn change<T>(base: &Paths, edit: impl FnOnce(&mut Stored) -> Result<T>) -> Result<T> {
+fn change<T>(base: &Paths, edit: impl FnOnce(&mut NetworkFile) -> Result<T>) -> Result<T> {
     let file = named::data_dir(&base.data, FILE);
     let lock = ClusterLock::take(file.parent().unwrap_or(&base.data), Mode::Exclusive)?;
     let before = read(&base.data)?;
@@ -274,7 +275,7 @@ fn change<T>(base: &Paths, edit: impl FnOnce(&mut Stored) -> Result<T>) -> Resul
     if !has_clusters(&base.data) {
         stored.released.clear();
     }
-    if stored != Stored::default() {
+    if stored != NetworkFile::default() {
         skiff_control::pki::write_private(&file, &FORMAT.encode(&stored))?;
     } else if before != stored {
         fs::remove_file(&file).with_context(|| format!("remove {file:?}"))?;
@@ -321,13 +322,13 @@ mod tests {
     }
 
     /// Returns the last byte of the container's address.
-    fn connect(stored: &mut Stored, names: &str) -> u8 {
+    fn connect(stored: &mut NetworkFile, names: &str) -> u8 {
         stored.connect(container(names)).unwrap().octets()[3]
     }
 
     #[test]
     fn a_released_address_goes_only_to_a_container_with_all_its_names() {
-        let mut stored = Stored::default();
+        let mut stored = NetworkFile::default();
         assert_eq!(connect(&mut stored, "a id1 db id1"), 2);
         stored.update(&container("a id1 db id1"), None);
         assert_eq!(connect(&mut stored, "b id2 db"), 3);
@@ -339,7 +340,7 @@ mod tests {
 
     #[test]
     fn a_full_network_gives_out_the_address_that_was_released_first() {
-        let mut stored = Stored::default();
+        let mut stored = NetworkFile::default();
         for last in ASSIGNED[0]..=ASSIGNED[1] {
             assert_eq!(connect(&mut stored, &format!("c{last} id")), last);
         }
@@ -353,7 +354,7 @@ mod tests {
 
     #[test]
     fn a_slow_command_leaves_the_record_of_a_new_container_alone() {
-        let mut stored = Stored::default();
+        let mut stored = NetworkFile::default();
         connect(&mut stored, "a new");
         let before = stored.clone();
         stored.update(&container("a old"), Some(container("a old")));
@@ -364,7 +365,7 @@ mod tests {
     #[test]
     fn a_file_without_released_addresses_is_read() {
         let text = r#"{"version": 1, "containers": {"127.243.0.2": {"names": ["a", "id"], "ports": {}}}}"#;
-        let stored: Stored = serde_json::from_str(text).unwrap();
+        let stored: NetworkFile = serde_json::from_str(text).unwrap();
         assert_eq!(stored.address_of("a"), Some([127, 243, 0, 2].into()));
     }
 }

@@ -26,7 +26,7 @@ impl NodeId {
     pub const LAST: Self = Self(99);
 
     /// Returns the node whose data directory has this name.
-    fn of_dir(dir: &Path) -> Option<Self> {
+    fn from_dir(dir: &Path) -> Option<Self> {
         let name = dir.file_name()?.to_str()?;
         name.parse()
             .ok()
@@ -77,7 +77,7 @@ impl Node {
         let dirs = entries(&cluster.data.join(DIR))
             .map(|entry| entry.path())
             .filter(|dir| !dir.is_symlink() && dir.is_dir() && is_node(dir));
-        let mut ids: Vec<_> = dirs.filter_map(|dir| NodeId::of_dir(&dir)).collect();
+        let mut ids: Vec<_> = dirs.filter_map(|dir| NodeId::from_dir(&dir)).collect();
         ids.sort();
         ids.into_iter().map(|id| Self::new(cluster, id)).collect()
     }
@@ -85,7 +85,7 @@ impl Node {
     /// Fails if [`Self::others`] would miss a node, or one of its processes, because a file cannot be read.
     pub fn check_readable(cluster: &Paths) -> Result<()> {
         for entry in list(&cluster.data.join(DIR))? {
-            if let Some(id) = NodeId::of_dir(&entry.path()) {
+            if let Some(id) = NodeId::from_dir(&entry.path()) {
                 let node = Self::new(cluster, id);
                 list(&node.paths.data)?;
                 process::check_readable(&node.paths.run)?;
@@ -129,7 +129,7 @@ impl Node {
 /// Returns the data directory of the cluster, if `data` is that of one of its further nodes.
 pub fn cluster_of(data: &Path) -> Option<&Path> {
     let cluster = data.parent().filter(|dir| dir.ends_with(DIR))?.parent()?;
-    (NodeId::of_dir(data).is_some() && Layout::exists(cluster)).then_some(cluster)
+    (NodeId::from_dir(data).is_some() && Layout::exists(cluster)).then_some(cluster)
 }
 
 /// Returns the local node with this data directory, and the data directory of its cluster.
@@ -137,7 +137,7 @@ pub(super) fn locate(data: &Path) -> Option<(NodeId, &Path)> {
     if Layout::exists(data) {
         Some((NodeId::FIRST, data))
     } else {
-        NodeId::of_dir(data).zip(cluster_of(data))
+        NodeId::from_dir(data).zip(cluster_of(data))
     }
 }
 

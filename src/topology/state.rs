@@ -37,7 +37,7 @@ impl State {
 
     /// Returns the settings with which the cluster was started.
     pub fn settings(&self) -> Result<Settings> {
-        Settings::of_running(&self.options)
+        Settings::from_running(&self.options)
     }
 
     /// Reads the state. Returns `None` unless the cluster runs, because the file may have outlived a reboot.

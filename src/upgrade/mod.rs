@@ -196,9 +196,9 @@ impl Shared {
             program: self.program.to_string_lossy().into_owned(),
             running: self
                 .digests
-                .of(RUNNING.as_ref())?
+                .get(RUNNING.as_ref())?
                 .context("find the running binary")?,
-            installed: self.digests.of(&self.program)?,
+            installed: self.digests.get(&self.program)?,
             obstacle: program::obstacle(&self.program, self.is_allowed).map(str::to_owned),
             can_restart: self.can_restart,
             instance: self.instance,

@@ -65,7 +65,7 @@ pub struct Digests(Mutex<Vec<(FileVersion, String)>>);
 
 impl Digests {
     /// Returns the digest of a file; `None` if it is missing.
-    pub fn of(&self, path: &Path) -> Result<Option<String>> {
+    pub fn get(&self, path: &Path) -> Result<Option<String>> {
         let failed = || format!("read {path:?}");
         let Some(file) = if_present(File::open(path)).with_context(failed)? else {
             return Ok(None);
@@ -154,7 +154,7 @@ pub fn check(binary: &Path, paths: &Paths, config_file: &Path) -> Result<()> {
         .stderr(output.try_clone()?)
         .spawn()
         .context("the new binary does not run on this machine")?;
-    if Process::of_child(&child).is_some_and(|process| !process.wait(CHECK_TIMEOUT)) {
+    if Process::from_child(&child).is_some_and(|process| !process.wait(CHECK_TIMEOUT)) {
         child.kill()?;
     }
     let status = child.wait()?;
@@ -229,13 +229,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let program = program_in(dir.path());
         let digests = Digests::default();
-        assert_ne!(digests.of(&program).unwrap().unwrap(), DIGEST_OF_ABC);
+        assert_ne!(digests.get(&program).unwrap().unwrap(), DIGEST_OF_ABC);
         let upload = Upload::beside(&program).unwrap();
         for (offset, part) in [(0, "abandoned"), (2, "c"), (0, "ab"), (2, "c")] {
             upload.write(offset, part.as_bytes()).unwrap();
         }
         replace(&program, &upload.verify(DIGEST_OF_ABC, 3).unwrap().path()).unwrap();
-        assert_eq!(digests.of(&program).unwrap().unwrap(), DIGEST_OF_ABC);
+        assert_eq!(digests.get(&program).unwrap().unwrap(), DIGEST_OF_ABC);
         assert_eq!(fs::metadata(&program).unwrap().mode() & 0o7777, 0o750);
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 use nix::unistd::getuid;
 use skiff_runtime::Version;
 
-use super::{Finding, Level, Place, distribution::Distribution, login};
+use super::{Environment, Finding, Level, distribution::Distribution, login};
 use crate::monitor::scope;
 
 /// The places of the kernel's command line on Raspberry Pi OS, since Bookworm and before.
@@ -27,7 +27,7 @@ pub(super) fn check() -> Finding {
         );
     }
     // Only an ordinary user's agent moves to another cgroup, which systemd gives it.
-    if getuid().is_root() || Place::detect() != Place::Host && scope::manager().is_none() {
+    if getuid().is_root() || Environment::detect() != Environment::Host && scope::manager().is_none() {
         return in_this_cgroup();
     }
     if !Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
@@ -82,8 +82,8 @@ fn in_this_cgroup() -> Finding {
             _ => Finding::ok(what, "version 2"),
         };
     };
-    match Place::detect() {
-        Place::Docker | Place::Podman if offered.version == Version::None => Finding::limited(
+    match Environment::detect() {
+        Environment::Docker | Environment::Podman if offered.version == Version::None => Finding::limited(
             what,
             "this container may not create cgroups: pods have no CPU limits, and memory limits are sampled",
             "# for limits, run skiff as root in a container with --privileged",

@@ -3,9 +3,9 @@
 mod apparmor;
 mod cgroups;
 mod distribution;
+mod environment;
 mod namespaces;
 mod network;
-mod place;
 mod selinux;
 mod stop_timeout;
 
@@ -23,7 +23,7 @@ use crate::{
     settings::{ConfigFile, FixedSettings, GivenSettings, Settings, Start, Starter},
 };
 use distribution::Distribution;
-use place::Place;
+use environment::Environment;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Level {
@@ -214,7 +214,7 @@ fn containers() -> Finding {
     let what = "containers";
     match skiff_node_agent::check_container() {
         Ok(()) => Finding::ok(what, "the runtime can create one"),
-        Err(reason) => Finding::missing(what, reason, Place::detect().grant()),
+        Err(reason) => Finding::missing(what, reason, Environment::detect().grant()),
     }
 }
 
@@ -239,7 +239,7 @@ fn kernel() -> Finding {
 /// Returns the command that loads kernel modules now and at every boot.
 fn load_modules(names: &str) -> String {
     let command = format!("modprobe -a {names} && printf '%s\\n' {names} >>/etc/modules-load.d/skiff.conf");
-    Place::detect().on_host(&command)
+    Environment::detect().on_host(&command)
 }
 
 fn ca_roots() -> Finding {
@@ -302,9 +302,9 @@ fn id_ranges() -> Finding {
         && let Err(reason) = skiff_node_agent::check_id_map()
     {
         problems.push(reason);
-        remedies.push(match Place::detect() {
-            Place::Host => "# newuidmap and newgidmap must be able to gain their capabilities".into(),
-            Place::Docker | Place::Podman => {
+        remedies.push(match Environment::detect() {
+            Environment::Host => "# newuidmap and newgidmap must be able to gain their capabilities".into(),
+            Environment::Docker | Environment::Podman => {
                 "# leave the container the capabilities SETUID and SETGID, and give them to newuidmap and newgidmap with setcap".into()
             }
         });

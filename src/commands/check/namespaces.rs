@@ -4,7 +4,7 @@ use std::path::Path;
 
 use nix::unistd::getuid;
 
-use super::{Finding, Place};
+use super::{Environment, Finding};
 use crate::{output::shell_word, process};
 
 const PROFILE: &str = include_str!("../../../packaging/apparmor/skiff");
@@ -19,33 +19,40 @@ pub(super) fn check() -> Finding {
             let sysctl =
                 |name: &str| std::fs::read_to_string(format!("/proc/sys/{}", name.replace('.', "/"))).ok();
             let program = process::own_program();
-            let remedy = remedy(Place::detect(), getuid().is_root(), &program, sysctl);
+            let remedy = remedy(Environment::detect(), getuid().is_root(), &program, sysctl);
             Finding::missing(what, reason, remedy)
         }
     }
 }
 
-fn remedy(place: Place, is_root: bool, program: &Path, sysctl: impl Fn(&str) -> Option<String>) -> String {
+fn remedy(
+    environment: Environment,
+    is_root: bool,
+    program: &Path,
+    sysctl: impl Fn(&str) -> Option<String>,
+) -> String {
     let is = |name: &str, value: &str| sysctl(name).is_some_and(|text| text.trim() == value);
     let persist = |setting: &str| format!("echo {setting} >>/etc/sysctl.d/60-skiff.conf && sysctl --system");
     let command = if is_root {
-        return place.grant();
+        return environment.grant();
     } else if is("kernel.unprivileged_userns_clone", "0") {
         persist("kernel.unprivileged_userns_clone=1")
     } else if is("user.max_user_namespaces", "0") {
         persist("user.max_user_namespaces=15000")
     } else if !is("kernel.apparmor_restrict_unprivileged_userns", "1") {
-        return place.grant();
-    } else if place == Place::Host {
+        return environment.grant();
+    } else if environment == Environment::Host {
         let file = shell_word(&format!("/etc/apparmor.d/{}", profile_name(program)));
         let program = shell_word(&program.to_string_lossy());
         format!("{program} check --apparmor-profile >{file} && apparmor_parser -r {file}")
     } else {
         "sysctl kernel.apparmor_restrict_unprivileged_userns=0".into()
     };
-    match place {
-        Place::Host => command,
-        Place::Docker | Place::Podman => format!("{}\n  {}", place.on_host(&command), place.grant()),
+    match environment {
+        Environment::Host => command,
+        Environment::Docker | Environment::Podman => {
+            format!("{}\n  {}", environment.on_host(&command), environment.grant())
+        }
     }
 }
 
@@ -81,7 +88,7 @@ mod tests {
         let ubuntu = |name: &str| name.contains("apparmor").then(|| "1\n".to_owned());
         let file = "/etc/apparmor.d/home.a.b...skiff";
         assert_eq!(
-            remedy(Place::Host, false, program, ubuntu),
+            remedy(Environment::Host, false, program, ubuntu),
             format!("'/home/a b/*/skiff' check --apparmor-profile >{file} && apparmor_parser -r {file}")
         );
         let profile = apparmor_profile(program);

@@ -2,7 +2,7 @@
 
 use skiff_node_agent::{NetworkFeature, check_network};
 
-use super::{Finding, Level, Place, load_modules};
+use super::{Environment, Finding, Level, load_modules};
 
 /// The features that skiff can do without, with their modules and the consequence.
 const OPTIONAL: [(NetworkFeature, &str, &str); 4] = [
@@ -32,7 +32,7 @@ const OPTIONAL: [(NetworkFeature, &str, &str); 4] = [
 pub(super) fn essentials() -> Finding {
     let what = "pod network";
     let required = [
-        (NetworkFeature::Settings, Place::detect().grant()),
+        (NetworkFeature::Settings, Environment::detect().grant()),
         (NetworkFeature::Veth, load_modules("veth")),
         (NetworkFeature::Table, load_modules("nf_tables")),
     ];

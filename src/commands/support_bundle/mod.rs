@@ -39,7 +39,7 @@ struct Bundle {
 
 impl Bundle {
     /// Collects the state and the logs of this machine.
-    fn of_machine(paths: &Paths) -> Self {
+    fn for_machine(paths: &Paths) -> Self {
         let mut bundle = Self::default();
         bundle.add("host.json", Ok(format!("{:#}\n", host(paths))));
         logs::collect(paths, &mut bundle);
@@ -95,7 +95,7 @@ pub fn run(choice: &Choice, file: &Path) -> Result<()> {
 
 /// Returns the relative path and the content of each file of the archive.
 pub fn collect(paths: &Paths) -> Result<Vec<(String, String)>> {
-    let mut bundle = Bundle::of_machine(paths);
+    let mut bundle = Bundle::for_machine(paths);
     if let Err(error) = executor::runtime()?.block_on(objects::collect_local(paths, &mut bundle)) {
         bundle.add("API objects", Err(error));
     }
@@ -126,7 +126,7 @@ async fn collect_remote(choice: &Choice) -> Result<Vec<(String, String)>> {
 
 /// Returns this machine's part of a bundle, as a server sends it.
 pub(super) fn machine_part(paths: &Paths) -> Value {
-    json!(Bundle::of_machine(paths))
+    json!(Bundle::for_machine(paths))
 }
 
 fn host(paths: &Paths) -> Value {

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use skiff_support::remedy;
 
 use self::plan::{HostCheck, Plan, State, Step};
@@ -42,7 +42,7 @@ pub fn run(paths: &Paths, args: &UpArgs, given: &GivenSettings, forget_flags: bo
         check::require_node(paths)?;
     }
     let has_other_machines = || super::joined::has_other_machines(paths);
-    let start = Start::of_up(paths, given, plan.phase, forget_flags, has_other_machines)?;
+    let start = Start::for_up(paths, given, plan.phase, forget_flags, has_other_machines)?;
     let mut settings = start.settings.clone();
     // All checks precede the first write: a refused first start must not fix the cluster's settings.
     if let Some(layout) = &layout {
@@ -193,24 +193,24 @@ fn report_running(monitor: Process) {
 /// Returns the settings of the processes that run. A server or an agent that does not run gets those of
 /// `asked`.
 fn running_settings(asked: &Settings, [monitor, server, agent]: [Option<Process>; 3]) -> Result<Settings> {
-    let of = |process: Process, role: &str| {
+    let read = |process: Process, role: &str| {
         let words = process.options(role);
         // Each of them has some flags, so an empty command line must not be taken for the defaults.
         ensure!(
             !words.is_empty(),
             "the {role} has just exited: run this command again"
         );
-        Settings::of_running(&words)
+        Settings::from_running(&words)
     };
     if let Some(monitor) = monitor {
-        return of(monitor, "monitor");
+        return read(monitor, "monitor");
     }
     let mut settings = asked.clone();
     if let Some(server) = server {
-        settings.server = of(server, "server")?.server;
+        settings.server = read(server, "server")?.server;
     }
     if let Some(agent) = agent {
-        settings.node = of(agent, "agent")?.node;
+        settings.node = read(agent, "agent")?.node;
     }
     Ok(settings)
 }
@@ -344,7 +344,7 @@ mod tests {
         // The child's arguments are readable once it has written.
         child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
         let mut running = [None; 3];
-        running[place] = Process::of(child.id().cast_signed());
+        running[place] = Process::find(child.id().cast_signed());
         let found = running_settings(&parse(asked), running);
         child.wait().unwrap();
         found

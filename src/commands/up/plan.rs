@@ -141,7 +141,11 @@ impl Plan {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
+    use std::{
+        fs,
+        io::Read as _,
+        process::{Command, Stdio},
+    };
 
     use super::{HostCheck::*, Step::*, *};
     use crate::paths::names;
@@ -229,8 +233,13 @@ mod tests {
             let text = format!(r#"{{"url":"https://127.0.0.1:1","advertise":"127.0.0.1:1"{more}}}"#);
             fs::write(paths.run.join(names::SERVER_ADDRESS), text).unwrap();
         };
-        let mut child = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
-        let monitor = Process::of(child.id().cast_signed());
+        let mut shell = Command::new("sh");
+        shell.args(["-c", "echo; read line"]);
+        shell.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = shell.spawn().unwrap();
+        // The child runs its own binary once it has written.
+        child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        let monitor = Process::from_child(&child);
         monitor
             .unwrap()
             .save(&process::file(&paths.run, "monitor"))

@@ -13,7 +13,7 @@ use skiff_node_agent::HostPaths;
 use crate::{
     envtest::{
         features,
-        judge::{self, Unmet},
+        judge::{self, UnmetRequest},
     },
     local_nodes::machine,
     paths::{self, Paths, names},
@@ -150,7 +150,7 @@ impl Plan {
 
     /// Warns about a request of the field `name`, or refuses it. A test fails by itself without a feature
     /// that it turns on, but would not notice one that stays on.
-    pub fn report(&mut self, name: &str, unmet: &Unmet) -> Result<()> {
+    pub fn report(&mut self, name: &str, unmet: &UnmetRequest) -> Result<()> {
         let Some(item) = &unmet.item else {
             self.ignore(name);
             return Ok(());

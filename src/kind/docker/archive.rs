@@ -76,7 +76,7 @@ fn append(builder: &mut Builder<impl Write>, path: &Path, name: &Path) -> io::Re
     builder.append_data(&mut header, name, file.chain(io::repeat(0)).take(metadata.len()))
 }
 
-pub struct Unpacking<'a> {
+pub struct Unpacker<'a> {
     pub destination: &'a str,
     /// Whether [`pack`] wrote the stream, so that the destination may be a new name for its one source.
     pub has_one_source: bool,
@@ -85,7 +85,7 @@ pub struct Unpacking<'a> {
     pub mode_mask: u32,
 }
 
-impl Unpacking<'_> {
+impl Unpacker<'_> {
     /// Unpacks a stream. It follows no link below the destination, not even one that was there before.
     pub fn run(&self, stream: impl BufRead) -> Result<()> {
         let mut reader = Reader::new(stream, Dialect::Volume);
@@ -225,13 +225,13 @@ mod tests {
     use super::*;
 
     fn unpack(stream: &[u8], destination: &str, has_one_source: bool) -> Result<()> {
-        let unpacking = Unpacking {
+        let unpacker = Unpacker {
             destination,
             has_one_source,
             keeps_owners: false,
             mode_mask: 0o777,
         };
-        unpacking.run(stream)
+        unpacker.run(stream)
     }
 
     fn copy(dir: &Path, source: &str, destination: &str) -> Result<()> {

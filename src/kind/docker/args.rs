@@ -131,7 +131,7 @@ pub enum Network {
 
 impl Command {
     /// Parses the arguments after the program's name.
-    pub fn of(words: &[OsString]) -> Option<Self> {
+    pub fn recognize(words: &[OsString]) -> Option<Self> {
         let mut words = words.to_vec();
         if words.first()? == "container" {
             words.remove(0);
@@ -193,7 +193,8 @@ mod tests {
 
     #[test]
     fn flags_after_the_container_belong_to_the_command() {
-        let Some(Command::Exec(exec)) = Command::of(&words("container exec -ie A=1 node ls -t --user x"))
+        let Some(Command::Exec(exec)) =
+            Command::recognize(&words("container exec -ie A=1 node ls -t --user x"))
         else {
             panic!("not an exec");
         };
@@ -211,7 +212,7 @@ mod tests {
             "inspect --type image kind",
             "build .",
         ] {
-            assert!(Command::of(&words(line)).is_none(), "{line}");
+            assert!(Command::recognize(&words(line)).is_none(), "{line}");
         }
     }
 

@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context as _, Result};
 
 use super::{
-    archive::{Unpacking, pack},
+    archive::{Unpacker, pack},
     args::CopyArgs,
     node::Node,
 };
@@ -38,39 +38,39 @@ pub fn from_node(node: &Node, source: &str, args: &CopyArgs) -> Result<i32> {
     if args.destination == "-" {
         io::copy(&mut stream, &mut io::stdout()).context("write the archive")?;
     } else {
-        let unpacking = Unpacking {
+        let unpacker = Unpacker {
             destination: &args.destination,
             has_one_source: true,
             keeps_owners: false,
             // A node must not give its programs the user's rights on the machine.
             mode_mask: 0o1777,
         };
-        unpacking.run(stream)?;
+        unpacker.run(stream)?;
     }
     packer.wait()
 }
 
 pub fn to_node(node: &Node, destination: &str, args: &CopyArgs) -> Result<i32> {
-    let unpacking = Unpacking {
+    let unpacker = Unpacker {
         destination,
         has_one_source: args.source != "-",
         keeps_owners: args.archive,
         mode_mask: 0o7777,
     };
-    if !unpacking.has_one_source {
+    if !unpacker.has_one_source {
         return node
-            .fork(&[], || unpacking.run(io::stdin().lock()).map(|()| 0))?
+            .fork(&[], || unpacker.run(io::stdin().lock()).map(|()| 0))?
             .wait();
     }
     std::fs::symlink_metadata(&args.source).with_context(|| format!("read {:?}", args.source))?;
     let (reader, writer) = io::pipe()?;
-    let unpacker = node.fork(&[reader.as_fd()], || {
-        unpacking.run(BufReader::new(&reader)).map(|()| 0)
+    let child = node.fork(&[reader.as_fd()], || {
+        unpacker.run(BufReader::new(&reader)).map(|()| 0)
     })?;
     drop(reader);
     let packed = pack(&args.source, args.follow_link, &mut &writer);
     drop(writer);
-    let code = unpacker.wait()?;
+    let code = child.wait()?;
     let is_cut_off = |error: &anyhow::Error| {
         let cause = error.downcast_ref::<io::Error>();
         cause.is_some_and(|cause| cause.kind() == io::ErrorKind::BrokenPipe)

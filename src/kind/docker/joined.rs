@@ -30,14 +30,14 @@ const FORMAT: Format = Format {
 
 /// A network is named by its [`key`] here.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Joined {
+pub struct JoinedNetworks {
     /// The IDs of the nodes in each network.
     nodes: BTreeMap<String, BTreeSet<String>>,
     /// The networks of each guest, by its name.
     guests: BTreeMap<String, BTreeSet<String>>,
 }
 
-impl Joined {
+impl JoinedNetworks {
     /// `base` has the directories of the unnamed cluster.
     pub fn read(base: &Paths) -> Result<Self> {
         let found = FORMAT.read(&named::data_dir(&base.data, FILE))?;
@@ -71,16 +71,16 @@ fn key(real: &RealEngine, network: &str) -> String {
     format!("{}/{network}", real.kind.program())
 }
 
-fn change(base: &Paths, edit: impl FnOnce(&mut Joined) -> Result<()>) -> Result<Joined> {
+fn change(base: &Paths, edit: impl FnOnce(&mut JoinedNetworks) -> Result<()>) -> Result<JoinedNetworks> {
     let file = named::data_dir(&base.data, FILE);
     let _lock = ClusterLock::take(file.parent().unwrap_or(&base.data), Mode::Exclusive)?;
-    let before = Joined::read(base)?;
+    let before = JoinedNetworks::read(base)?;
     let mut joined = before.clone();
     edit(&mut joined)?;
     if joined == before {
         return Ok(joined);
     }
-    if joined == Joined::default() {
+    if joined == JoinedNetworks::default() {
         fs::remove_file(&file).with_context(|| format!("remove {file:?}"))?;
     } else {
         skiff_control::pki::write_private(&file, &FORMAT.encode(&joined))?;
@@ -127,7 +127,7 @@ pub fn disconnect(link: &Link<'_>, network: &str, node: &Node) -> Result<i32> {
 
 /// Brings the records up to date with the running containers of the joined networks.
 pub fn adopt(real: &RealEngine, base: &Paths) -> Result<()> {
-    for name in Joined::read(base)?.networks(real) {
+    for name in JoinedNetworks::read(base)?.networks(real) {
         let key = key(real, name);
         let mut present = BTreeSet::new();
         for id in network::running_in(real, name)? {
@@ -169,7 +169,7 @@ pub fn adopt(real: &RealEngine, base: &Paths) -> Result<()> {
 
 /// Removes the records of the guests that share no network with a node any more. It needs no engine.
 pub fn release(base: &Paths) -> Result<()> {
-    if Joined::read(base)? == Joined::default() {
+    if JoinedNetworks::read(base)? == JoinedNetworks::default() {
         return Ok(());
     }
     let joined = change(base, |joined| {
@@ -188,7 +188,7 @@ pub fn release(base: &Paths) -> Result<()> {
 
 /// Makes a container no guest any more. Its record, if it has one, then stays.
 pub fn unmark(base: &Paths, name: &str) -> Result<()> {
-    if Joined::read(base)?.is_guest(name) {
+    if JoinedNetworks::read(base)?.is_guest(name) {
         change(base, |joined| {
             joined.guests.remove(name);
             Ok(())
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn a_guest_keeps_a_network_while_any_node_is_in_it() {
-        let mut joined = Joined {
+        let mut joined = JoinedNetworks {
             nodes: table(&[("a", &["deleted", "node"]), ("b", &["deleted"])]),
             guests: table(&[("both", &["a", "b"]), ("one", &["b"])]),
         };

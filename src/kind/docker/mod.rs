@@ -22,7 +22,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use self::{
     args::{Command, Network},
     engine::RealEngine,
-    joined::Joined,
+    joined::JoinedNetworks,
     node::{Node, SHORT_ID_LENGTH},
 };
 pub use self::{
@@ -48,7 +48,7 @@ struct Link<'a> {
     /// The directories of the unnamed cluster.
     base: Paths,
     nodes: Vec<Node>,
-    joined: Joined,
+    joined: JoinedNetworks,
 }
 
 /// Runs a command line, and returns its exit code.
@@ -63,7 +63,7 @@ pub fn run(engine: Engine, words: &[OsString]) -> Result<i32> {
         }
         return Ok(0);
     }
-    let command = Command::of(words);
+    let command = Command::recognize(words);
     let networks = args::networks_of_new_container(words);
     if command.is_none() && networks.is_empty() && !args::may_start_containers(words) {
         return real.pass_on(words);
@@ -125,7 +125,7 @@ impl<'a> Link<'a> {
             real,
             words,
             nodes: Node::all(&base)?,
-            joined: Joined::read(&base)?,
+            joined: JoinedNetworks::read(&base)?,
             base,
         })
     }

@@ -17,7 +17,7 @@ use skiff_formats::json::{entries, list, text};
 use super::{
     Link,
     engine::RealEngine,
-    joined::{self, Joined},
+    joined::{self, JoinedNetworks},
     node::{CLUSTER_LABEL, SHORT_ID_LENGTH},
 };
 use crate::{
@@ -187,7 +187,7 @@ pub fn refresh_all(real: &RealEngine, base: &Paths) -> Result<Ids> {
 /// Finds a connected container by its name or its ID. A [guest](joined) is not connected.
 fn find(base: &Paths, name: &str) -> Result<Option<(Ipv4Addr, Container)>> {
     let name = name.trim_start_matches('/');
-    let joined = Joined::read(base)?;
+    let joined = JoinedNetworks::read(base)?;
     Ok(stored::containers(base)?
         .into_iter()
         .find(|(_, known)| match &known.names[..] {

@@ -36,7 +36,7 @@ enum Command {
     /// Import an archive
     Import {
         #[command(flatten)]
-        unpacking: Unpacking,
+        storage: StorageFlags,
         /// Name of the image, instead of those in the archive
         #[arg(long)]
         index_name: Option<String>,
@@ -46,7 +46,7 @@ enum Command {
     /// Pull an image
     Pull {
         #[command(flatten)]
-        unpacking: Unpacking,
+        storage: StorageFlags,
         reference: String,
     },
     /// Give an image further names
@@ -77,7 +77,7 @@ enum Command {
 
 /// The flags that choose how containerd stores an image. They are accepted, because a pod sees no difference.
 #[derive(Args)]
-struct Unpacking {
+struct StorageFlags {
     #[arg(long, hide = true)]
     all_platforms: bool,
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true)]

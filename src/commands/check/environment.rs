@@ -1,4 +1,4 @@
-//! Where skiff runs, which decides who can grant what it lacks.
+//! The host or the container in which skiff runs, which decides who can grant what it lacks.
 
 use std::path::Path;
 
@@ -8,14 +8,14 @@ use nix::unistd::getuid;
 const PROFILE: &str = "/usr/share/skiff/seccomp.json";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum Environment {
     /// A machine, or a container of an engine that leaves no mark.
     Host,
     Docker,
     Podman,
 }
 
-impl Place {
+impl Environment {
     pub fn detect() -> Self {
         if Path::new("/run/.containerenv").exists() {
             Self::Podman
@@ -70,12 +70,16 @@ mod tests {
 
     #[test]
     fn each_engine_is_told_its_own_options_and_only_root_hears_of_privileges() {
-        assert!(Place::Docker.grant_to(false).contains("systempaths=unconfined"));
-        assert!(Place::Podman.grant_to(false).contains("unmask=ALL"));
-        assert!(!Place::Host.grant_to(false).contains("--security-opt"));
-        for place in [Place::Host, Place::Docker, Place::Podman] {
-            assert!(place.grant_to(true).contains("--privileged"));
-            assert!(!place.grant_to(false).contains("--privileged"));
+        assert!(
+            Environment::Docker
+                .grant_to(false)
+                .contains("systempaths=unconfined")
+        );
+        assert!(Environment::Podman.grant_to(false).contains("unmask=ALL"));
+        assert!(!Environment::Host.grant_to(false).contains("--security-opt"));
+        for environment in [Environment::Host, Environment::Docker, Environment::Podman] {
+            assert!(environment.grant_to(true).contains("--privileged"));
+            assert!(!environment.grant_to(false).contains("--privileged"));
         }
     }
 }
