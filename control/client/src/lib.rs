@@ -161,7 +161,7 @@ pub trait Api: Send + Sync + 'static {
     ) -> Result<Vec<Arc<Value>>, ApiError>;
     /// Restores the sleeping workloads that no Service would wake, in one namespace or (empty) everywhere.
     async fn restore_abandoned(&self, namespace: &str) -> Result<(), ApiError>;
-    /// Asks a node for its use of Services. 501 if its agent is too old.
+    /// Asks a node for its use of Services.
     async fn activity(&self, node: &str, questions: &Questions) -> Result<Reports, ApiError>;
     /// Binds many pods to nodes in one log entry where possible: `(namespace, name, uid, node)` each; one
     /// result per pod, in order.

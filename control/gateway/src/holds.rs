@@ -50,7 +50,7 @@ impl Verdict {
         let conflicted = find("Conflicted")?;
         let generation = conflicted["observedGeneration"].as_i64()?;
         let message = |condition: &Value| condition["message"].as_str().unwrap_or_default().to_owned();
-        // A leader of an earlier release updates the other conditions, and leaves the record as it is.
+        // A leader of release 0.4.0 may have updated the other conditions, and left the record as it was.
         let record = find(CONDITION).filter(|record| record["observedGeneration"] == generation);
         let outcome = match record {
             _ if conflicted["status"] != "False" => Outcome::Refused,

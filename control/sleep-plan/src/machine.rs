@@ -161,7 +161,7 @@ pub fn on_demand(reason: Reason, is_withdrawn: bool, elapsed: Duration) -> Optio
     let restores = match reason {
         Draining => return Some(Step::to(Awake)),
         Asleep => !is_withdrawn,
-        // A leader of an earlier release never ends the withdrawal.
+        // The leader should have restored the replicas by now. It may lag, or be in backoff after a refusal.
         Waking if elapsed >= 2 * SCALE_DOWN_TIMEOUT => true,
         _ => return None,
     };

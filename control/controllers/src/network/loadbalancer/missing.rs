@@ -17,8 +17,7 @@ use skiff_protocol::names::{
 use super::is_ready;
 use crate::machinery::Object;
 
-/// Returns the addresses that a node neither has nor can announce. A node of release 0.4.0 or earlier lists
-/// none.
+/// Returns the addresses that a node neither has nor can announce.
 fn listed(node: &Node) -> impl Iterator<Item = Ipv4Addr> {
     let text = node.annotations().get(MISSING_ADDRESSES).into_iter();
     text.flat_map(|text| text.split(','))

@@ -5,7 +5,7 @@
 //! A Service with a `loadBalancerClass` belongs to another controller. Without a pool, only nodes with an
 //! endpoint are listed when other nodes would not forward to one: with `externalTrafficPolicy: Local`, and
 //! for host-network pods that use the Service's port. Agents annotate their Nodes with what they can listen
-//! on; a Node without the annotations (release 0.1.0) is assumed to serve everything.
+//! on. A Node without the annotations, such as the simulated node, is assumed to serve everything.
 //!
 //! The pool of a kind cluster is served by its switch. There the controller also leaves a Service without a
 //! class to another one that writes its status (`yielding`).

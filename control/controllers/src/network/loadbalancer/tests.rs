@@ -87,7 +87,7 @@ fn nodes_that_cannot_listen_are_left_out() {
     let nodes = [
         annotated("192.0.2.1", "u1", "1024"),
         annotated("192.0.2.2", "u1,u2", "80"),
-        node("older-release", "192.0.2.3", "True"),
+        node("unannotated", "192.0.2.3", "True"),
     ];
     assert_eq!(
         ips(addresses_of_nodes(&service, &nodes, &[])),

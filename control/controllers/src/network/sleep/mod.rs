@@ -21,7 +21,6 @@ use std::{sync::Arc, time::Duration};
 use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::Service;
 use skiff_protocol::sleep::Reason;
-use skiff_sleep_plan::Questions;
 use tokio::time::Instant;
 
 use crate::machinery::{
@@ -61,7 +60,6 @@ impl machinery::Controller for Controller {
         let process = worker.process(&self.tracker.queue, PARALLEL, all, |work| match work {
             Work::Service(key) => self.reconcile(key).boxed(),
             Work::Abandoned(namespace) => self.restore_abandoned(namespace).boxed(),
-            Work::Node(name) => self.check_node(name).boxed(),
         });
         tokio::join!(process, self.survey.run(&self.client));
     }
@@ -169,25 +167,6 @@ impl Controller {
             "*",
         ))?;
         tokio::time::sleep(SEARCH_PAUSE).await;
-        Ok(None)
-    }
-
-    /// Wakes all Services if the node has an agent of an earlier release, which would refuse their clients.
-    async fn check_node(&self, name: String) -> Outcome {
-        let node = self.client.caches.nodes.get("", &name);
-        if self.tracker.is_empty() || node.as_deref().and_then(tracker::ready_version).is_none() {
-            return Ok(None);
-        }
-        match self.client.api.activity(&name, &Questions::new()).await {
-            Ok(_) => {}
-            Err(error) if error.code == 501 => {
-                for key in self.tracker.keys() {
-                    self.tracker.update(&key, |memory| memory.must_wake = true);
-                }
-            }
-            // The node's tunnel is not open yet.
-            Err(_) => return Ok(Some(Duration::from_secs(1))),
-        }
         Ok(None)
     }
 }

@@ -58,8 +58,8 @@ impl<'a> ObservedState<'a> {
             pods,
             ..
         } = self;
-        // A record without a condition counts as waking, because a server of an earlier release lets clients
-        // remove the condition.
+        // A record without a condition counts as waking. Earlier releases let clients remove the condition,
+        // and may have stored such a Service.
         let reason = service::reason(service).or(record.as_ref().map(|_| Reason::Waking));
         let is_withdrawn = record.as_ref().is_some_and(|record| record.withdrawal.is_some());
         let has_replicas = self.workloads.iter().any(|workload| workload.replicas > Some(0));
@@ -79,7 +79,7 @@ impl<'a> ObservedState<'a> {
                 (None, _) => service::why_unsupported(service).map(|_| Reason::Unsupported),
             },
             is_withdrawn,
-            must_wake: memory.must_wake || record.as_ref().is_some_and(|record| self.is_outdated(record)),
+            must_wake: record.as_ref().is_some_and(|record| self.is_outdated(record)),
             has_saved,
             has_replicas,
             is_stopped: pods.is_empty() && !has_saved && is_stopped(),

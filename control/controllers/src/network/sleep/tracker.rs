@@ -5,7 +5,7 @@ use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 
 use k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet, StatefulSet},
-    core::v1::{Node, PersistentVolume, Pod, ReplicationController, Service},
+    core::v1::{PersistentVolume, Pod, ReplicationController, Service},
 };
 use parking_lot::Mutex;
 use skiff_protocol::sleep::{Reason, SAVED_REPLICAS};
@@ -20,8 +20,6 @@ pub enum Work {
     Service(Key),
     /// Restore the workloads that have lost their Service, in this namespace or (empty) in all.
     Abandoned(String),
-    /// Check that this node can hold connections.
-    Node(String),
 }
 
 impl crate::machinery::queue::QueueKey for Work {
@@ -29,7 +27,6 @@ impl crate::machinery::queue::QueueKey for Work {
         match self {
             Self::Service(key) => &key.namespace,
             Self::Abandoned(namespace) => namespace,
-            Self::Node(_) => "",
         }
     }
 }
@@ -39,7 +36,6 @@ impl fmt::Display for Work {
         match self {
             Self::Service(key) => key.fmt(f),
             Self::Abandoned(namespace) => write!(f, "{namespace}/*"),
-            Self::Node(name) => write!(f, "node {name}"),
         }
     }
 }
@@ -57,8 +53,6 @@ pub struct SleepState {
     pub blocker: Option<String>,
     /// Whether an attempt is in progress, perhaps under another Service's key.
     pub is_claimed: bool,
-    /// Whether a node that cannot hold connections has appeared since `entered`.
-    pub must_wake: bool,
     /// The labels of the pods in the Service's record.
     labels: Vec<Vec<(String, String)>>,
 }
@@ -73,7 +67,6 @@ impl SleepState {
             retry: None,
             blocker: None,
             is_claimed: false,
-            must_wake: false,
             labels: Vec::new(),
         }
     }
@@ -107,7 +100,6 @@ impl Tracker {
         let tracker = Arc::new(Self::default());
         tracker.listen(caches, Self::service_changed);
         tracker.listen(caches, Self::pod_changed);
-        tracker.listen(caches, Self::node_changed);
         tracker.listen(caches, Self::volume_changed);
         tracker.listen::<Deployment>(caches, Self::workload_changed);
         tracker.listen::<StatefulSet>(caches, Self::workload_changed);
@@ -120,7 +112,7 @@ impl Tracker {
         self.services.lock().keys().cloned().collect()
     }
 
-    pub fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.services.lock().is_empty()
     }
 
@@ -212,7 +204,6 @@ impl Tracker {
         if memory.reason != service::reason(&current) {
             memory.reason = service::reason(&current);
             memory.entered = Instant::now();
-            memory.must_wake = false;
         }
         if before == Some(Reason::Waking)
             || selector != old_selector
@@ -280,26 +271,4 @@ impl Tracker {
             }
         }
     }
-
-    fn node_changed(&self, _: &Caches, old: Option<&Node>, new: Option<&Node>) {
-        if let Some(node) = new.filter(|new| ready_version(new) != old.and_then(ready_version)) {
-            self.queue.add(Work::Node(node.name().into()));
-        }
-    }
-}
-
-/// Returns the agent's version, if the node is ready.
-pub fn ready_version(node: &Node) -> Option<&str> {
-    let status = node.status.as_ref()?;
-    status
-        .conditions
-        .iter()
-        .flatten()
-        .find(|condition| condition.type_ == "Ready" && condition.status == "True")?;
-    Some(
-        status
-            .node_info
-            .as_ref()
-            .map_or("", |info| &info.container_runtime_version),
-    )
 }
