@@ -62,7 +62,8 @@ pub fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
     object["metadata"]["annotations"][key].as_str()
 }
 
-pub fn has_condition(status: &Value, kind: &str) -> bool {
+/// Whether a condition is true in the status of a listener, or of a route's parent.
+pub fn is_true(status: &Value, kind: &str) -> bool {
     list(status, "conditions")
         .iter()
         .any(|condition| condition["type"] == kind && condition["status"] == "True")

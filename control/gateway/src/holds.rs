@@ -7,13 +7,13 @@
 use std::collections::{HashMap, HashSet};
 
 use serde_json::{Value, json};
+use skiff_formats::json::list;
 
 use crate::{
     Gateway, Kind, Meta, Update,
     listeners::Listener,
     objects::{Object, Objects, oldest_first},
     ports::{Claim, LIMIT_MESSAGE, Ports},
-    status::list,
 };
 
 /// The type of a listener's condition that says whether it has its port. While it is true, its message is the
@@ -38,12 +38,12 @@ enum Outcome {
 impl Verdict {
     /// Reads the verdicts in the status of a Gateway or ListenerSet.
     pub fn read_all(status: &Value) -> Vec<Self> {
-        list(&status["listeners"]).iter().filter_map(Self::read).collect()
+        list(status, "listeners").iter().filter_map(Self::read).collect()
     }
 
     fn read(entry: &Value) -> Option<Self> {
         let find = |name: &str| {
-            list(&entry["conditions"])
+            list(entry, "conditions")
                 .iter()
                 .find(|known| known["type"] == name)
         };
@@ -156,9 +156,9 @@ pub fn releases(objects: &Objects, gateways: &[Gateway]) -> Vec<Update> {
 fn release<S>(kind: Kind, object: &Object<S>) -> Option<Update> {
     object.verdicts().iter().find_map(Verdict::record)?;
     // Entries without the condition are another controller's.
-    let mut entries = list(&object.status()["listeners"]).to_vec();
+    let mut entries = list(&object.status(), "listeners").to_vec();
     entries.retain(|entry| {
-        list(&entry["conditions"])
+        list(entry, "conditions")
             .iter()
             .all(|known| known["type"] != CONDITION)
     });

@@ -8,7 +8,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use skiff_formats::json::{list, text};
+use skiff_objects::PodFacts as _;
 use skiff_protocol::sleep::Reason;
 
 /// The annotation with the [`Record`] of a Service that drains, sleeps or wakes, as JSON. Clients cannot
@@ -83,7 +83,7 @@ pub struct Workload {
 pub struct PodSample {
     /// Labels.
     pub labels: BTreeMap<String, String>,
-    /// Named TCP ports.
+    /// The named TCP ports of the main containers and the sidecars. The first port of a name counts.
     pub ports: BTreeMap<String, i64>,
     /// One address per IP family.
     pub addresses: Vec<IpAddr>,
@@ -92,22 +92,17 @@ pub struct PodSample {
 impl PodSample {
     /// Samples a Pod.
     pub fn of(pod: &Value) -> Self {
-        let containers = list(pod, "spec.containers")
-            .iter()
-            .chain(list(pod, "spec.initContainers"));
-        let ports = containers
-            .flat_map(|container| list(container, "ports"))
-            .filter(|port| port["protocol"] == "TCP");
+        let mut ports = BTreeMap::new();
+        for port in pod.pod_ports().filter(|port| port["protocol"] == "TCP") {
+            if let (Some(name), Some(number)) = (port["name"].as_str(), port["containerPort"].as_i64()) {
+                ports.entry(name.into()).or_insert(number);
+            }
+        }
         Self {
             // The API server stores labels only as strings, so this fails only if there are none.
             labels: BTreeMap::deserialize(&pod["metadata"]["labels"]).unwrap_or_default(),
-            ports: ports
-                .filter_map(|port| Some((port["name"].as_str()?.into(), port["containerPort"].as_i64()?)))
-                .collect(),
-            addresses: list(pod, "status.podIPs")
-                .iter()
-                .filter_map(|entry| text(entry, "ip").parse().ok())
-                .collect(),
+            ports,
+            addresses: pod.ips(),
         }
     }
 }
@@ -152,5 +147,29 @@ impl ServiceChange {
             }
             _ => "sleeps when idle",
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::PodSample;
+
+    #[test]
+    fn a_sample_has_the_named_ports_of_main_containers_and_sidecars_only() {
+        let port =
+            |name: &str, number: u16| json!({"name": name, "containerPort": number, "protocol": "TCP"});
+        let pod = json!({"spec": {
+            "containers": [{"ports": [port("http", 80)]}],
+            "initContainers": [
+                {"ports": [port("setup", 1), port("http", 2)]},
+                {"restartPolicy": "Always", "ports": [port("metrics", 90), port("http", 3)]},
+            ],
+        }});
+        assert_eq!(
+            json!(PodSample::of(&pod).ports),
+            json!({"http": 80, "metrics": 90})
+        );
     }
 }

@@ -5,13 +5,14 @@ use std::time::Duration;
 use serde_json::json;
 use skiff_control_client::{Api, ApiError, PatchKind, ResourceName};
 use skiff_formats::json::entries;
+use skiff_objects::Conditions as _;
 use skiff_protocol::gateway::{REPORT_ANNOTATION, Report};
 use skiff_protocol::ingress::challenges::{CONFIG_MAP, NAMESPACE};
 use skiff_protocol::names::ingress::LISTENERS;
 
 use crate::{
     mirror::Mirror,
-    objects::{annotation, core, find, has_condition},
+    objects::{annotation, core, find},
     plan::Request,
 };
 
@@ -60,7 +61,8 @@ pub async fn wait_for_ports(api: &dyn Api, request: &Request) {
         let report: Report = annotation(node, REPORT_ANNOTATION)
             .and_then(|json| serde_json::from_str(json).ok())
             .unwrap_or_default();
-        has_condition(&node["status"], "Ready").then(|| (annotation(node, LISTENERS).is_some(), report))
+        node.is_ready()
+            .then(|| (annotation(node, LISTENERS).is_some(), report))
     });
     let needs_ingress = request
         .applicants

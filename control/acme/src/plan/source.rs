@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use serde_json::Value;
 use skiff_formats::json::{list, text};
+use skiff_objects::Conditions as _;
 use skiff_protocol::ingress::{
     Size,
     claims::{self, Claim, Record},
@@ -12,7 +13,7 @@ use skiff_protocol::ingress::{
 
 use crate::{
     mirror::Key,
-    objects::{annotation, has_condition},
+    objects::{annotation, is_true},
 };
 
 /// The annotation that requests certificates when its value is `true`.
@@ -256,7 +257,7 @@ fn listeners(object: &Value, role: Role) -> Source {
     let is_accepted = |listener: &Value| {
         list(object, "status.listeners")
             .iter()
-            .any(|status| status["name"] == listener["name"] && has_condition(status, "Accepted"))
+            .any(|status| status["name"] == listener["name"] && is_true(status, "Accepted"))
     };
     let entries = listeners
         .filter(|listener| is_accepted(listener) && text(listener, "tls.mode") != "Passthrough")
@@ -284,9 +285,7 @@ fn listeners(object: &Value, role: Role) -> Source {
 /// Summarizes a ListenerSet. One that its Gateway allows counts even if it is not accepted, because it may
 /// only lack its certificate.
 fn listener_set(object: &Value) -> Option<Source> {
-    let accepted = list(object, "status.conditions")
-        .iter()
-        .find(|condition| condition["type"] == "Accepted")?;
+    let accepted = object.condition("Accepted")?;
     let gateway = target(object, &object["spec"]["parentRef"]);
     (accepted["status"] == "True" || accepted["reason"] == "ListenersNotValid")
         .then(|| listeners(object, Role::ListenerSet { gateway }))
@@ -295,7 +294,7 @@ fn listener_set(object: &Value) -> Option<Source> {
 fn route(object: &Value) -> Source {
     let accepted = list(object, "status.parents")
         .iter()
-        .filter(|parent| has_condition(parent, "Accepted"));
+        .filter(|parent| is_true(parent, "Accepted"));
     let parents = accepted
         .map(|parent| target(object, &parent["parentRef"]))
         .collect();

@@ -22,6 +22,7 @@ use k8s_openapi::api::{
     },
     storagemigration::v1::StorageVersionMigration,
 };
+use skiff_objects::PodFacts as _;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -141,9 +142,9 @@ caches! {
     pod_certificate_requests: PodCertificateRequest = Cache::default();
     attributes_classes: VolumeAttributesClass = Cache::default();
     pods: Pod = Cache::<Pod>::default()
-        .indexed_by_node(|pod| Some(pods::node_name(pod)).filter(|name| !name.is_empty()))
+        .indexed_by_node(|pod| Some(pod.node_name()).filter(|name| !name.is_empty()))
         .indexed_by_labels(|pod| Some(pod.labels()))
-        .summarized(pods::Summary::of);
+        .summarized(pods::Summary::from_pod);
     priority_levels: PriorityLevelConfiguration = Cache::default();
     replica_sets: ReplicaSet = Cache::default();
     replication_controllers: ReplicationController = Cache::default();

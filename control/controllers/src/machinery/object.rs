@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
+use jiff::Timestamp;
 use k8s_openapi::{
     Metadata,
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
@@ -62,6 +63,10 @@ pub trait Object:
             .and_then(|v| v.parse().ok())
             .unwrap_or_default()
     }
+    fn created_at(&self) -> Option<Timestamp> {
+        self.metadata().creation_timestamp.as_ref().map(|time| time.0)
+    }
+
     /// Namespace and name.
     fn key(&self) -> Key {
         Key::new(self.namespace(), self.name())

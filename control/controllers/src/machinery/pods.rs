@@ -1,42 +1,16 @@
-//! Accessors and predicates for pods.
+//! The facts of pods that only controllers need, and changes to their conditions. `skiff_objects` has the
+//! other facts.
 
 use std::time::Duration;
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use k8s_openapi::{
-    api::core::v1::{Container, ContainerPort, ContainerStatus, Pod, PodCondition, PodSpec, PodStatus},
+    api::core::v1::{ContainerStatus, Pod, PodCondition, PodStatus},
     apimachinery::pkg::apis::meta::v1::Time,
 };
+use skiff_objects::{Condition as _, Conditions as _, PodFacts as _};
 
-/// The node a pod is bound to, or empty.
-pub fn node_name(pod: &Pod) -> &str {
-    pod.spec
-        .as_ref()
-        .and_then(|s| s.node_name.as_deref())
-        .unwrap_or_default()
-}
-
-/// Phase, or empty.
-pub fn phase(pod: &Pod) -> &str {
-    pod.status
-        .as_ref()
-        .and_then(|s| s.phase.as_deref())
-        .unwrap_or_default()
-}
-
-/// Whether the pod is in a terminal phase.
-pub fn is_terminal(pod: &Pod) -> bool {
-    matches!(phase(pod), "Succeeded" | "Failed")
-}
-
-/// Returns the pod's containers, and then its init containers.
-pub fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
-    pod.spec.iter().flat_map(|spec| {
-        spec.containers
-            .iter()
-            .chain(spec.init_containers.iter().flatten())
-    })
-}
+use super::{Object as _, remaining};
 
 /// The statuses of the containers, then those of the init containers.
 pub fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
@@ -47,16 +21,6 @@ pub fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     lists.flatten().flatten()
 }
 
-/// Returns the containers that run for the life of a pod: its regular ones, and then its sidecars.
-pub fn with_sidecars(spec: &PodSpec) -> impl Iterator<Item = &Container> {
-    skiff_objects::containers::long_running(spec)
-}
-
-/// Returns the ports of the containers in [`with_sidecars`].
-pub fn ports(spec: &PodSpec) -> impl Iterator<Item = &ContainerPort> {
-    with_sidecars(spec).flat_map(|c| c.ports.iter().flatten())
-}
-
 /// Whether the pod has an IP address, without which it is no endpoint.
 pub fn has_address(pod: &Pod) -> bool {
     pod.status
@@ -64,19 +28,21 @@ pub fn has_address(pod: &Pod) -> bool {
         .is_some_and(|status| status.pod_ip.is_some() || status.pod_ips.is_some())
 }
 
+/// Returns the time at which the pod last became ready or unready.
+pub fn readiness_changed_at(pod: &Pod) -> Option<Timestamp> {
+    pod.condition("Ready")?.transition_time()
+}
+
+/// Returns a condition of the pod for changing it.
+pub fn condition_mut<'a>(pod: &'a mut Pod, type_: &str) -> Option<&'a mut PodCondition> {
+    let conditions = pod.status.as_mut()?.conditions.as_mut()?;
+    conditions.iter_mut().find(|condition| condition.type_ == type_)
+}
+
 /// Whether the pod's node rejected it before starting it, so that it has no container status.
 pub fn was_refused(pod: &Pod) -> bool {
     let status = pod.status.as_ref();
-    phase(pod) == "Failed" && status.is_none_or(|s| s.container_statuses.iter().flatten().next().is_none())
-}
-
-pub fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
-    pod.status
-        .as_ref()?
-        .conditions
-        .iter()
-        .flatten()
-        .find(|c| c.type_ == type_)
+    pod.phase() == "Failed" && status.is_none_or(|s| s.container_statuses.iter().flatten().next().is_none())
 }
 
 /// Sets a condition, which is true unless there is a reason against it.
@@ -112,28 +78,10 @@ pub fn set_disruption_target(pod: &mut Pod, reason: &str, message: &str, now: Ti
     });
 }
 
-/// Whether the Ready condition is True.
-pub fn is_ready(pod: &Pod) -> bool {
-    condition(pod, "Ready").is_some_and(|c| c.status == "True")
-}
-
-/// When the Ready condition last changed.
-pub fn ready_since(pod: &Pod) -> Option<Timestamp> {
-    condition(pod, "Ready")?
-        .last_transition_time
-        .as_ref()
-        .map(|t| t.0)
-}
-
-/// Available: ready for at least `min_ready` seconds. `Err`: ready, and how long until it is available.
-pub fn availability(pod: &Pod, min_ready: i32, now: Timestamp) -> Result<bool, Duration> {
-    Summary::of(pod).availability(min_ready, now)
-}
-
 /// The facts about a pod that its controller counts.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Summary {
-    pub is_terminal: bool,
+    pub has_ended: bool,
     pub is_ready: bool,
     pub has_address: bool,
     ready_since: Option<Timestamp>,
@@ -142,18 +90,18 @@ pub struct Summary {
 }
 
 impl Summary {
-    pub fn of(pod: &Pod) -> Self {
-        let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
+    pub fn from_pod(pod: &Pod) -> Self {
         Self {
-            is_terminal: is_terminal(pod),
-            is_ready: is_ready(pod),
+            has_ended: pod.has_ended(),
+            is_ready: pod.is_ready(),
             has_address: has_address(pod),
-            ready_since: ready_since(pod),
-            refused: created.filter(|_| was_refused(pod)),
+            ready_since: pod.ready_since(),
+            refused: if was_refused(pod) { pod.created_at() } else { None },
         }
     }
 
-    /// See [`availability`].
+    /// Returns whether the pod has been ready for `min_ready` seconds. The error is the time that a ready pod
+    /// still has to wait for that.
     pub fn availability(&self, min_ready: i32, now: Timestamp) -> Result<bool, Duration> {
         if !self.is_ready {
             return Ok(false);
@@ -164,10 +112,6 @@ impl Summary {
         let Some(since) = self.ready_since else {
             return Ok(false);
         };
-        let left = (since + SignedDuration::from_secs(min_ready.into())).duration_since(now);
-        match Duration::try_from(left) {
-            Ok(left) if !left.is_zero() => Err(left),
-            _ => Ok(true),
-        }
+        remaining(since, min_ready.into(), now).map_or(Ok(true), Err)
     }
 }

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use skiff_objects::{Conditions as _, PodFacts as _};
 
 use super::{Caches, Object, history::REVISION_LABEL, pods};
 
@@ -29,9 +30,9 @@ impl Replica {
     /// Observes `pod` at `now`.
     pub fn new(caches: &Caches, pod: Arc<Pod>, min_ready_seconds: Option<i32>, now: Timestamp) -> Self {
         let terminating = caches.pods.is_deleting(&pod);
-        let ready = !pods::is_terminal(&pod) && pods::is_ready(&pod);
+        let ready = !pod.has_ended() && pod.is_ready();
         let availability = if ready {
-            pods::availability(&pod, min_ready_seconds.unwrap_or(0), now)
+            pods::Summary::from_pod(&pod).availability(min_ready_seconds.unwrap_or(0), now)
         } else {
             Ok(false)
         };

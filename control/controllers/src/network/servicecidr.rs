@@ -12,8 +12,9 @@ use k8s_openapi::{
     api::{core::v1::Service, networking::v1::ServiceCIDR},
     apimachinery::pkg::apis::meta::v1::Condition,
 };
+use skiff_objects::ServiceFacts as _;
 use skiff_protocol::names::service_cidr::{self, READY, TERMINATING};
-use skiff_resources::value::{list, text};
+use skiff_resources::value::text;
 
 use crate::{
     Pool,
@@ -139,18 +140,10 @@ impl Controller {
             .iter()
             .filter(|other| is_accepted(other) && !other.is_terminating());
         let staying = Vec::from_iter(staying.flat_map(|other| networks(other)));
-        let is_only_here = |address: &str| {
-            let has = |all: &[IpNet], ip: IpAddr| all.iter().any(|network| network.contains(&ip));
-            address
-                .parse()
-                .is_ok_and(|ip| has(&own, ip) && !has(&staying, ip))
-        };
+        let has = |all: &[IpNet], ip: &IpAddr| all.iter().any(|network| network.contains(ip));
+        let is_only_here = |ip: &IpAddr| has(&own, ip) && !has(&staying, ip);
         for service in self.client.caches.services.all() {
-            let mut addresses = service
-                .spec
-                .iter()
-                .flat_map(|spec| spec.cluster_ips.iter().flatten());
-            if addresses.any(|address| is_only_here(address)) {
+            if service.cluster_ips().iter().any(is_only_here) {
                 return Ok(Some(service.key()));
             }
         }
@@ -158,10 +151,9 @@ impl Controller {
         let resource = resource_of::<Service>();
         let live = self.client.api.list(resource, "").await;
         let live = live.map_err(api_error("list", resource, "", ""))?;
-        let user = live.iter().find(|service| {
-            let mut addresses = list(service, "spec.clusterIPs").iter();
-            addresses.any(|address| is_only_here(text(address, "")))
-        });
+        let user = live
+            .iter()
+            .find(|service| service.cluster_ips().iter().any(is_only_here));
         Ok(user.map(|service| {
             Key::new(
                 text(service, "metadata.namespace"),

@@ -6,7 +6,7 @@ use k8s_openapi::{
     api::core::v1::{Container, ContainerStatus, Pod, ResourceRequirements},
     apimachinery::pkg::api::resource::Quantity,
 };
-use skiff_objects::pod_resources;
+use skiff_objects::{Conditions as _, pod_resources};
 
 use crate::machinery::pods;
 
@@ -120,7 +120,7 @@ pub fn requests(pod: &Pod) -> Amounts {
         return Amounts::default();
     };
     let status = pod.status.as_ref();
-    let resize = pods::condition(pod, "PodResizePending");
+    let resize = pod.condition("PodResizePending");
     let is_infeasible = resize.is_some_and(|c| c.reason.as_deref() == Some("Infeasible"));
     let of_container = |container: &Container| {
         let mut amounts = requested(container.resources.as_ref());

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
+use skiff_objects::PodFacts as _;
 use skiff_support::chain;
 use skiff_tasks::shares;
 use tokio::time::Instant;
@@ -17,7 +18,7 @@ use super::{
 };
 use crate::{
     ApiError, Binding,
-    machinery::{Client, Object, Severity, pods},
+    machinery::{Client, Object, Severity},
 };
 
 /// Pods bound in one call.
@@ -175,7 +176,7 @@ impl Work {
         self.forget(uid, now);
         if let Some(current) = self.current(uid, &pod.key())
             && is_ours(&current)
-            && pods::node_name(&current).is_empty()
+            && current.node_name().is_empty()
         {
             self.pending.requeue(&current, assumed.attempts, now);
         }
@@ -187,7 +188,7 @@ impl Work {
 /// new leader tries it first. The binding clears the record. A failure does not hold the pod back.
 async fn nominate(client: &Client, Reservation { pod, node, .. }: &Reservation) {
     let nominated = |current: &Pod| {
-        if !pods::node_name(current).is_empty() {
+        if !current.node_name().is_empty() {
             return None;
         }
         let mut new = current.clone();

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{
     Node, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Taint, Toleration,
 };
+use skiff_objects::NodeFacts as _;
 
 use super::{
     amounts::{Amounts, requests},
@@ -142,7 +143,7 @@ impl<'a> PodContext<'a> {
             return Err(unresolvable("cannot allocate all claims"));
         }
         let tolerations = self.spec.tolerations.as_deref().unwrap_or_default();
-        if state.is_tainted && node.spec.as_ref().is_some_and(|s| s.unschedulable == Some(true)) {
+        if state.is_tainted && node.is_cordoned() {
             let taint = Taint {
                 key: "node.kubernetes.io/unschedulable".into(),
                 effect: "NoSchedule".into(),

@@ -5,9 +5,10 @@ use std::{collections::HashSet, sync::Arc};
 
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
+use skiff_objects::{Conditions as _, PodFacts as _};
 
 use super::work::is_ours;
-use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Wait, Worker, pods};
+use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Wait, Worker};
 
 pub struct Controller {
     client: Client,
@@ -56,7 +57,7 @@ impl Controller {
 }
 
 fn is_left_alone(pod: &Pod) -> bool {
-    pods::node_name(pod).is_empty() && !pod.is_terminating() && !pods::is_terminal(pod) && !is_ours(pod)
+    pod.node_name().is_empty() && !pod.is_terminating() && !pod.has_ended() && !is_ours(pod)
 }
 
 fn wait_of(pod: &Pod) -> Option<Wait> {
@@ -66,7 +67,7 @@ fn wait_of(pod: &Pod) -> Option<Wait> {
         return Some(Wait::new("SchedulingGated", message).intended());
     }
     // A scheduler that has tried the pod sets this condition, and writes its own Events.
-    let condition = pods::condition(pod, "PodScheduled");
+    let condition = pod.condition("PodScheduled");
     if condition.is_some_and(|condition| condition.reason.as_deref() != Some("SchedulingGated")) {
         return None;
     }

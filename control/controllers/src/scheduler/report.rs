@@ -7,6 +7,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
+use skiff_objects::{Conditions as _, PodFacts as _};
 use skiff_support::chain;
 use skiff_tasks::shares::{Limiter, Limits};
 
@@ -40,17 +41,17 @@ pub struct ReportOutcome {
 
 impl Report {
     fn is_shown_by(&self, pod: &Pod) -> bool {
-        let condition = pods::condition(pod, "PodScheduled");
-        condition.is_some_and(|c| c.status == "False" && c.message.as_ref() == Some(&self.message))
+        let condition = pod.condition_if("PodScheduled", "False");
+        condition.is_some_and(|c| c.message.as_ref() == Some(&self.message))
             && recorded_node(pod) == self.nominated.as_deref()
     }
 
     /// Returns the pod with the report in its status, or `None` if it no longer waits for a node.
     fn apply_to(&self, pod: &Pod, client: &Client) -> Option<Pod> {
-        if !pods::node_name(pod).is_empty() || pod.is_terminating() {
+        if !pod.node_name().is_empty() || pod.is_terminating() {
             return None;
         }
-        let since = pods::condition(pod, "PodScheduled").filter(|c| c.status == "False");
+        let since = pod.condition_if("PodScheduled", "False");
         let since = since.and_then(|c| c.last_transition_time.clone());
         let mut new = pod.clone();
         let status = new.status.get_or_insert_default();
@@ -87,7 +88,7 @@ impl Report {
             let mut new = pod.clone();
             let message = format!("{NAME}: preempting to accommodate a higher priority pod");
             pods::set_disruption_target(&mut new, "PreemptionByScheduler", &message, client.time());
-            (!pods::is_terminal(pod)).then_some(new)
+            (!pod.has_ended()).then_some(new)
         };
         if modify(client, victim, "status", mark).await? {
             client.delete(victim, DeleteOptions::default()).await?;

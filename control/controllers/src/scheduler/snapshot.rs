@@ -9,10 +9,11 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
+use skiff_objects::{NodeFacts as _, PodFacts as _};
 
 use super::amounts::{Amounts, requests};
 use crate::{
-    machinery::{Key, Object, pods, selector::Labels},
+    machinery::{Key, Object, selector::Labels},
     storage::volume::matching::pod_claims,
 };
 
@@ -109,17 +110,14 @@ impl Snapshot {
     pub fn set_node(&mut self, node: Arc<Node>) -> bool {
         let state = self.nodes.entry(node.name().to_owned()).or_default();
         let relevant = state.node.as_ref().is_none_or(|old| {
-            let spec = |n: &Node| n.spec.as_ref().map(|s| (s.unschedulable, s.taints.clone()));
+            let spec = |n: &Node| (n.is_cordoned(), n.spec.as_ref().and_then(|s| s.taints.clone()));
             let allocatable = |n: &Node| n.status.as_ref().and_then(|s| s.allocatable.clone());
             old.labels() != node.labels()
                 || spec(old) != spec(&node)
                 || allocatable(old) != allocatable(&node)
         });
         if relevant {
-            state.is_tainted = node
-                .spec
-                .as_ref()
-                .is_some_and(|spec| spec.unschedulable == Some(true) || spec.taints.is_some());
+            state.is_tainted = node.is_cordoned() || node.spec.iter().any(|spec| spec.taints.is_some());
             let list = node.status.as_ref().and_then(|s| s.allocatable.as_ref());
             state.allocatable = Amounts::of(list);
             let pods = list.and_then(|l| l.get("pods"));
@@ -284,8 +282,7 @@ fn has_affinity(pod: &Pod) -> bool {
 
 /// The ports a pod takes on its host.
 pub fn host_ports(pod: &Pod) -> Vec<HostPort> {
-    let Some(spec) = &pod.spec else { return Vec::new() };
-    let host = pods::ports(spec).filter_map(|p| {
+    let host = pod.pod_ports().filter_map(|p| {
         let port = p.host_port.filter(|p| *p > 0)?;
         let ip = p
             .host_ip

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
+use skiff_objects::PodFacts as _;
 
 use super::{
     filter::PodContext, nominations::Nominations, reservations::Reservations, snapshot::Snapshot,
     volumes::PodVolumes,
 };
 use crate::{
-    machinery::{Caches, Object, pods},
+    machinery::{Caches, Object},
     storage::{record, volume::matching},
 };
 
@@ -39,7 +40,7 @@ impl<'a> Trial<'a> {
         }
         let mut returning: Vec<_> = leaving
             .iter()
-            .filter(|pod| !pods::is_terminal(pod) && !pod.is_terminating())
+            .filter(|pod| !pod.has_ended() && !pod.is_terminating())
             .collect();
         if returning.is_empty() {
             // A terminating pod needs room too, because a StatefulSet replaces its pod only once that is
@@ -57,11 +58,8 @@ impl<'a> Trial<'a> {
             .filter(|_| !returning.is_empty())
             .filter_map(|key| caches.pods.get_key(key))
         {
-            let node = destination(caches, &pod).unwrap_or_else(|| pods::node_name(&pod).into());
-            if !node.is_empty()
-                && !pods::is_terminal(&pod)
-                && leaving.iter().all(|other| other.uid() != pod.uid())
-            {
+            let node = destination(caches, &pod).unwrap_or_else(|| pod.node_name().into());
+            if !node.is_empty() && !pod.has_ended() && leaving.iter().all(|other| other.uid() != pod.uid()) {
                 snapshot.place(&pod, &node);
             }
         }

@@ -9,6 +9,7 @@ use std::{
 use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
+use skiff_objects::PodFacts as _;
 use tokio::{task::JoinSet, time::Instant};
 use tracing::Instrument as _;
 
@@ -22,7 +23,7 @@ use super::{
     reservations::Reservations,
     snapshot::{Snapshot, priority},
 };
-use crate::machinery::{Client, Key, Object, Severity, pods};
+use crate::machinery::{Client, Key, Object, Severity};
 
 /// The result of a background write.
 pub enum WriteOutcome {
@@ -105,10 +106,10 @@ impl Work {
 
     /// Returns whether room became free.
     fn apply_pod_change(&mut self, uid: &str, key: &Key, now: Instant) -> bool {
-        let pod = self.current(uid, key).filter(|pod| !pods::is_terminal(pod));
+        let pod = self.current(uid, key).filter(|pod| !pod.has_ended());
         match pod {
-            Some(pod) if !pods::node_name(&pod).is_empty() => {
-                let node = pods::node_name(&pod);
+            Some(pod) if !pod.node_name().is_empty() => {
+                let node = pod.node_name();
                 // If another client has bound the pod to a different node, the room that was assumed becomes
                 // free.
                 let moved = self.assumed.remove(uid).is_some_and(|ours| ours.node != node);

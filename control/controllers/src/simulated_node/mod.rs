@@ -13,11 +13,12 @@ use std::{
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use serde_json::{Value, json};
+use skiff_objects::PodFacts as _;
 use skiff_protocol::names::local_volume::{FINALIZER, NODE_LABEL, VOLUME_DIR};
 
 use crate::{
     DeleteOptions,
-    machinery::{self, Client, Key, Object, Outcome, Queue, Worker, client::conversion, listen, pods},
+    machinery::{self, Client, Key, Object, Outcome, Queue, Worker, client::conversion, listen},
 };
 
 const NAME: &str = "simulated";
@@ -93,7 +94,7 @@ impl Controller {
             .caches
             .pods
             .get_key(key)
-            .filter(|pod| pods::node_name(pod) == NAME)
+            .filter(|pod| pod.node_name() == NAME)
         else {
             return Ok(None);
         };

@@ -8,25 +8,25 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::Time,
 };
+use skiff_objects::{Conditions as _, ContainerFacts as _, PodFacts as _};
 
 use super::ADDRESS;
-use crate::machinery::{
-    Object,
-    pods::{self, set_condition},
-};
+use crate::machinery::{Object, pods::set_condition};
 
 const GATES_CLOSED: &str = "ReadinessGatesNotReady";
 
 /// Returns the pod with its next status.
+#[expect(clippy::disallowed_fields, reason = "it writes the phase")]
 pub(super) fn plan(pod: &Pod, next_address: impl FnOnce() -> String, now: &Time) -> Pod {
     let mut new = pod.clone();
-    let Some(spec) = pod.spec.as_ref().filter(|_| !pods::is_terminal(pod)) else {
+    let Some(spec) = &pod.spec else { return new };
+    if pod.has_ended() {
         return new;
-    };
+    }
     let status = new.status.get_or_insert_default();
-    let is_new = pods::phase(pod) == "Pending" && status.container_statuses.is_none();
+    let is_new = pod.phase() == "Pending" && status.container_statuses.is_none();
     if is_new {
-        let ip = if spec.host_network == Some(true) {
+        let ip = if pod.uses_host_network() {
             ADDRESS.to_owned()
         } else {
             next_address()
@@ -47,8 +47,15 @@ pub(super) fn plan(pod: &Pod, next_address: impl FnOnce() -> String, now: &Time)
         };
         let of_main = |container| container_status(container, exit_code, now);
         let of_init = |container: &Container| {
-            let is_sidecar = container.restart_policy.as_deref() == Some("Always");
-            container_status(container, if is_sidecar { exit_code } else { Some(0) }, now)
+            container_status(
+                container,
+                if container.is_sidecar() {
+                    exit_code
+                } else {
+                    Some(0)
+                },
+                now,
+            )
         };
         status.phase = Some(phase.into());
         status.observed_generation = pod.metadata.generation;
@@ -64,18 +71,15 @@ pub(super) fn plan(pod: &Pod, next_address: impl FnOnce() -> String, now: &Time)
             set_condition(status, name, not_ready, now);
         }
     }
-    let is_true = |name: &str| pods::condition(pod, name).is_some_and(|condition| condition.status == "True");
     let are_gates_open = spec
         .readiness_gates
         .iter()
         .flatten()
-        .all(|gate| is_true(&gate.condition_type));
-    let ready = status
-        .conditions
-        .iter()
-        .flatten()
-        .find(|condition| condition.type_ == "Ready");
-    match ready.map(|ready| (ready.status.as_str(), ready.reason.as_deref())) {
+        .all(|gate| pod.has_condition(&gate.condition_type, "True"));
+    match status
+        .condition("Ready")
+        .map(|ready| (ready.status.as_str(), ready.reason.as_deref()))
+    {
         Some(("True", _)) if !are_gates_open => set_condition(status, "Ready", Some(GATES_CLOSED), now),
         Some((_, Some(GATES_CLOSED))) if are_gates_open => set_condition(status, "Ready", None, now),
         _ => {}
@@ -127,15 +131,15 @@ mod tests {
         let pod = json!({"metadata": {"generation": 1}, "status": {"phase": "Pending"},
             "spec": {"containers": [{"name": "main"}], "readinessGates": [{"conditionType": "Gate"}]}});
         let mut pod = step(&serde_json::from_value(pod).unwrap());
-        assert_eq!((pods::phase(&pod), pods::is_ready(&pod)), ("Running", false));
+        assert_eq!((pod.phase(), pod.is_ready()), ("Running", false));
         set_condition(pod.status.as_mut().unwrap(), "Gate", None, &now);
         pod = step(&pod);
-        assert!(pods::is_ready(&pod));
+        assert!(pod.is_ready());
         set_condition(pod.status.as_mut().unwrap(), "Ready", Some("ByHand"), &now);
         assert_eq!(step(&pod), pod);
         pod.status = serde_json::from_value(json!({"phase": "Running"})).unwrap();
         assert_eq!(step(&pod), pod);
         pod.metadata.deletion_timestamp = Some(now.clone());
-        assert_eq!(pods::phase(&step(&pod)), "Failed");
+        assert_eq!(step(&pod).phase(), "Failed");
     }
 }

@@ -8,6 +8,7 @@ use k8s_openapi::api::{
     core::v1::{Namespace, Node, Pod},
 };
 use serde_json::{Value, json};
+use skiff_objects::{Conditions as _, PodFacts as _};
 use skiff_protocol::ports::NodePortRange;
 use tokio::{task::JoinHandle, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -15,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::MemoryApi;
 use crate::{
     Api, Config, DeleteOptions,
-    machinery::{Clock, Object, pods},
+    machinery::{Clock, Object},
     run_with,
 };
 
@@ -153,7 +154,7 @@ impl Cluster {
     pub fn agents(&self, can_start: impl Fn(&Pod) -> bool) -> bool {
         let mut changed = false;
         for pod in self.api.all::<Pod>() {
-            if pods::node_name(&pod).is_empty() {
+            if pod.node_name().is_empty() {
                 continue;
             }
             if pod.is_terminating() {
@@ -163,7 +164,7 @@ impl Cluster {
                 };
                 self.api.remove::<Pod>(pod.namespace(), pod.name(), &now);
                 changed = true;
-            } else if !pods::is_ready(&pod) && !pods::is_terminal(&pod) && can_start(&pod) {
+            } else if !pod.is_ready() && !pod.has_ended() && can_start(&pod) {
                 let time = self.time();
                 let digits: String = pod.uid().chars().filter(char::is_ascii_digit).collect();
                 let number: u32 = digits.parse().unwrap();

@@ -3,12 +3,13 @@
 use std::{collections::BTreeSet, net::IpAddr};
 
 use serde_json::{Value, json};
+use skiff_formats::json::list;
 use skiff_protocol::{
     gateway::{Protocol, Report},
     messages::ListenFailure,
 };
 
-use super::{Condition, Fault, Update, list, merge};
+use super::{Condition, Fault, Update, merge};
 use crate::{
     Awaited, GROUP, Gateway, Kind, Meta, Resolution, Stall, gateways::ListenerSet, holds, hostname::covers,
     listeners::Listener,
@@ -214,7 +215,7 @@ impl Builder<'_> {
 
     fn listeners(&self, listeners: &[Listener], meta: &Meta, stored: &Value) -> Vec<Value> {
         let entry = |listener: &Listener| {
-            let known = list(&stored["listeners"])
+            let known = list(stored, "listeners")
                 .iter()
                 .find(|known| known["name"] == listener.spec.name);
             let kinds: Vec<_> = listener

@@ -6,6 +6,7 @@ mod gateway;
 mod route;
 
 use serde_json::{Value, json};
+use skiff_formats::json::list;
 
 pub use self::{
     class::of_class,
@@ -100,13 +101,9 @@ impl Condition {
     }
 }
 
-pub(crate) fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
 /// Returns the new `conditions` of `stored`, which is a status or an entry of one.
 fn merge(stored: &Value, conditions: &[Condition], meta: &Meta, now: &str) -> Vec<Value> {
-    let mut merged = list(&stored["conditions"]).to_vec();
+    let mut merged = list(stored, "conditions").to_vec();
     let is_over = |name: &str| conditions.iter().all(|condition| condition.name != name);
     merged.retain(|known| {
         !OCCASIONAL

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+use skiff_formats::json::list;
 
-use super::{Condition, Fault, Update, list, merge};
+use super::{Condition, Fault, Update, merge};
 use crate::{CONTROLLER, GROUP, Kind, Meta, objects::Object, policies::Policy, routes::Binding, spec};
 
 /// Returns the update of a route's status. `over_limit` is set if the route's namespace has no room for it.
@@ -81,7 +82,7 @@ fn with_entries(
         json!({reference_field: reference, "controllerName": CONTROLLER, "conditions": conditions})
     };
     let mut entries = Vec::new();
-    for known in list(&stored[field]) {
+    for known in list(stored, field) {
         if known["controllerName"] != CONTROLLER {
             entries.push(known.clone());
         } else if let Some(index) = own

@@ -73,11 +73,7 @@ fn wait_of(csr: &CertificateSigningRequest) -> Option<Wait> {
 
 /// `None` when the request is due for deletion.
 fn time_left(csr: &CertificateSigningRequest, now: Timestamp) -> Option<Duration> {
-    let created = csr
-        .metadata
-        .creation_timestamp
-        .as_ref()
-        .map_or(now, |time| time.0);
+    let created = csr.created_at().unwrap_or(now);
     let time_of = |kind| Some(condition(csr, kind)?.last_update_time.as_ref()?.0);
     if let Some(refused) = time_of("Denied").or_else(|| time_of("Failed")) {
         return remaining(refused, FINISHED_SECONDS, now);

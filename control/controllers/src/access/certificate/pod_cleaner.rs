@@ -40,9 +40,8 @@ impl Controller {
         else {
             return Ok(None);
         };
-        let created = request.metadata.creation_timestamp.as_ref();
         let now = self.client.now();
-        let left = remaining(created.map_or(now, |time| time.0), LIFETIME_SECONDS, now);
+        let left = remaining(request.created_at().unwrap_or(now), LIFETIME_SECONDS, now);
         if left.is_none() {
             self.client.delete(&*request, DeleteOptions::default()).await?;
         }

@@ -19,6 +19,7 @@ use k8s_openapi::{
     apimachinery::pkg::api::resource::Quantity,
 };
 use serde_json::{Value, json};
+use skiff_objects::PodFacts as _;
 use skiff_resources::{
     class_alias,
     quota::{self, Amounts, Evaluator},
@@ -214,7 +215,7 @@ fn may_change_usage(old: &Pod, new: &Pod) -> bool {
         containers.chain(pod.status.iter().map(|status| &status.resources))
     }
     let observed = |pod: &Pod| pod.status.as_ref()?.observed_generation.filter(|seen| *seen > 1);
-    pods::is_terminal(old) != pods::is_terminal(new)
+    old.has_ended() != new.has_ended()
         || observed(old) != observed(new)
         || old.metadata.generation != new.metadata.generation
         || old.metadata.deletion_timestamp != new.metadata.deletion_timestamp

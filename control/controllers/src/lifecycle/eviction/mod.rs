@@ -16,6 +16,7 @@ use crate::{
     DeleteOptions,
     machinery::{self, Caches, Client, Error, Key, Object, Outcome, Queue, Severity, Worker, pods},
 };
+use skiff_objects::PodFacts as _;
 use taints::Timer;
 pub use taints::tolerates;
 
@@ -62,14 +63,13 @@ impl Controller {
         });
         let q = queue.clone();
         client.caches.listen::<Pod>(move |caches, old, new| {
-            let Some(pod) = new.filter(|p| !pods::node_name(p).is_empty()) else {
+            let Some(pod) = new.filter(|p| !p.node_name().is_empty()) else {
                 return;
             };
             let tolerations = |p: &Arc<Pod>| p.spec.as_ref().and_then(|s| s.tolerations.clone());
-            let is_new =
-                |old: &Arc<Pod>| pods::node_name(old).is_empty() || tolerations(old) != tolerations(pod);
+            let is_new = |old: &Arc<Pod>| old.node_name().is_empty() || tolerations(old) != tolerations(pod);
             if old.is_none_or(is_new)
-                && let Some(node) = caches.nodes.get("", pods::node_name(pod))
+                && let Some(node) = caches.nodes.get("", pod.node_name())
                 && taints::taints(&node).next().is_some()
             {
                 q.add(Arc::new(pod.key()));
@@ -89,7 +89,7 @@ impl Controller {
         let Some(pod) = pod.filter(|pod| !caches.pods.is_deleting(pod)) else {
             return Ok(None);
         };
-        let Some(node) = caches.nodes.get("", pods::node_name(&pod)) else {
+        let Some(node) = caches.nodes.get("", pod.node_name()) else {
             return Ok(None);
         };
         let Some(timer) = Timer::update(running, &node, &pod, self.client.now()) else {

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
+use skiff_objects::{Condition as _, Conditions as _};
 use tokio::time::Instant;
 
-use crate::machinery::pods;
+use crate::machinery::Object as _;
 
 /// Returns a node's NoExecute taints.
 pub fn taints(node: &Node) -> impl Iterator<Item = &Taint> {
@@ -55,11 +56,10 @@ impl Timer {
 /// Returns the period of each taint that evicts a pod. It starts when the taint was added, or when the pod
 /// came to the node if that is later.
 fn periods(node: &Node, pod: &Pod) -> Vec<Period> {
-    let made = pod.metadata.creation_timestamp.as_ref().map(|t| t.0);
-    let bound = pods::condition(pod, "PodScheduled").and_then(|c| Some(c.last_transition_time.as_ref()?.0));
+    let bound = pod.condition("PodScheduled").and_then(|c| c.transition_time());
     let periods = taints(node).filter_map(|taint| {
         let added = taint.time_added.as_ref().map(|t| t.0);
-        Some((added.max(made).max(bound), tolerated(pod, taint)?))
+        Some((added.max(pod.created_at()).max(bound), tolerated(pod, taint)?))
     });
     periods.collect()
 }

@@ -22,6 +22,7 @@ use cidr::Allocator;
 use disruption::{Limiter, Verdict};
 use plan::{ObservedState, Plan, is_evicting, plan, ready};
 use ranges::PodRange;
+use skiff_objects::{Conditions as _, PodFacts as _};
 
 /// How often a tainted node is checked, because its taint is removed if all nodes become unhealthy.
 const RECHECK: Duration = Duration::from_secs(10);
@@ -228,10 +229,9 @@ impl Controller {
             .leases
             .get(crate::machinery::NODE_LEASES, node.name());
         let lease = lease.and_then(|l| l.spec.as_ref()?.renew_time.clone());
-        let conditions = node.status.iter().flat_map(|s| s.conditions.iter().flatten());
-        let heartbeat = conditions
-            .filter(|c| c.type_ == "Ready")
-            .find_map(|c| c.last_heartbeat_time.clone());
+        let heartbeat = node
+            .condition("Ready")
+            .and_then(|c| c.last_heartbeat_time.clone());
         let mut by_node = self.liveness.lock();
         let now = Instant::now();
         let liveness = by_node.entry(node.name().to_owned()).or_insert_with(|| Liveness {
@@ -260,9 +260,8 @@ impl Controller {
         if limiter.needs_count(now) {
             // Nodes that are about to time out count as unhealthy: when all fail for one reason, the first to
             // time out must not count the others as healthy.
-            let is_healthy = |n: &Node| {
-                ready(n) == Some("True") && by_node.get(n.name()).is_none_or(|p| now - p.at < self.grace / 2)
-            };
+            let is_healthy =
+                |n: &Node| n.is_ready() && by_node.get(n.name()).is_none_or(|p| now - p.at < self.grace / 2);
             let nodes = self.client.caches.nodes.all();
             limiter.count(nodes.iter().map(|n| (&**n, is_healthy(n))), now);
         }
@@ -323,17 +322,15 @@ impl Controller {
     /// Marks a pod as not ready, unless its node has become ready again.
     async fn mark_pod(&self, key: Arc<Key>) -> Outcome {
         let caches = &self.client.caches;
-        let Some(pod) = caches.pods.get_key(&key).filter(|pod| pods::is_ready(pod)) else {
+        let Some(pod) = caches.pods.get_key(&key).filter(|pod| pod.is_ready()) else {
             return Ok(None);
         };
-        let node = caches.nodes.get("", pods::node_name(&pod));
-        if node.is_some_and(|node| ready(&node) == Some("True")) {
+        let node = caches.nodes.get("", pod.node_name());
+        if node.is_some_and(|node| node.is_ready()) {
             return Ok(None);
         }
         let mut new = (*pod).clone();
-        let status = new.status.iter_mut();
-        let conditions = status.flat_map(|s| s.conditions.iter_mut().flatten());
-        for condition in conditions.filter(|c| c.type_ == "Ready") {
+        if let Some(condition) = pods::condition_mut(&mut new, "Ready") {
             condition.status = "False".to_owned();
             condition.last_transition_time = Some(self.client.time());
         }

@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeSpec, NodeStatus, Taint};
+use skiff_objects::{Conditions as _, NodeFacts as _};
 
 use crate::machinery::seconds;
 
@@ -40,7 +41,7 @@ pub struct Plan {
 
 /// The status of its Ready condition.
 pub fn ready(node: &Node) -> Option<&str> {
-    condition(node.status.as_ref()?, "Ready")
+    Some(&node.condition("Ready")?.status)
 }
 
 /// Whether it has a NoExecute taint for not being ready.
@@ -50,12 +51,7 @@ pub fn is_evicting(node: &Node) -> bool {
 }
 
 pub fn condition<'a>(status: &'a NodeStatus, type_: &str) -> Option<&'a str> {
-    status
-        .conditions
-        .iter()
-        .flatten()
-        .find(|c| c.type_ == type_)
-        .map(|c| c.status.as_str())
+    Some(&status.condition(type_)?.status)
 }
 
 /// Plans the changes to one node.
@@ -64,12 +60,11 @@ pub fn plan(observed: &ObservedState<'_>, now: Timestamp) -> Plan {
     let mut status = node.status.clone().unwrap_or_default();
     let mut went_silent = false;
     if observed.is_silent {
-        for type_ in ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"] {
-            let changed = unknown(&mut status, type_, now);
-            went_silent |= changed && type_ == "Ready";
+        went_silent = unknown(&mut status, "Ready", now);
+        for type_ in ["MemoryPressure", "DiskPressure", "PIDPressure"] {
+            unknown(&mut status, type_, now);
         }
     }
-    let ready = condition(&status, "Ready").map(str::to_owned);
 
     let mut spec = node.spec.clone().unwrap_or_default();
     if let Some(ranges) = &observed.ranges {
@@ -77,7 +72,7 @@ pub fn plan(observed: &ObservedState<'_>, now: Timestamp) -> Plan {
         spec.pod_cidrs = Some(ranges.clone());
     }
     let mut wanted: Vec<(&str, &str)> = Vec::new();
-    let away = match ready.as_deref() {
+    let away = match condition(&status, "Ready") {
         Some("True") => None,
         Some("Unknown") => Some(UNREACHABLE),
         _ => Some(NOT_READY),
@@ -90,9 +85,9 @@ pub fn plan(observed: &ObservedState<'_>, now: Timestamp) -> Plan {
     }
     let pressures = PRESSURES
         .iter()
-        .filter(|(type_, _)| condition(&status, type_) == Some("True"));
+        .filter(|(type_, _)| status.has_condition(type_, "True"));
     wanted.extend(pressures.map(|(_, key)| (*key, "NoSchedule")));
-    if spec.unschedulable == Some(true) {
+    if node.is_cordoned() {
         wanted.push((UNSCHEDULABLE, "NoSchedule"));
     }
     let taints = spec.taints.take().unwrap_or_default();
@@ -100,9 +95,9 @@ pub fn plan(observed: &ObservedState<'_>, now: Timestamp) -> Plan {
     spec.taints = Some(taints).filter(|t| !t.is_empty());
 
     Plan {
+        is_ready: status.is_ready(),
         spec,
         status,
-        is_ready: ready.as_deref() == Some("True"),
         went_silent,
     }
 }

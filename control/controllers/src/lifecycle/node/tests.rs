@@ -2,12 +2,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Event, Node, Pod};
 use serde_json::{Value, json};
+use skiff_objects::Conditions as _;
 
 use super::{cidr::Allocator, plan::is_evicting, ranges::PodRange};
-use crate::{
-    machinery::{Object, pods},
-    testing::Cluster,
-};
+use crate::{machinery::Object, testing::Cluster};
 
 fn taints(cluster: &Cluster, node: &str) -> Vec<String> {
     let node: Node = cluster.api.one("", node).unwrap();
@@ -171,7 +169,7 @@ async fn a_new_leader_gives_every_node_the_whole_grace_period() {
     cluster.start();
     assert_eq!(evicting_after(&cluster, 35, &names[1..]).await, 0);
     assert_eq!(evicting_after(&cluster, 60, &names).await, 0);
-    assert!(pods::is_ready(&cluster.api.one::<Pod>("default", "a").unwrap()));
+    assert!(cluster.api.one::<Pod>("default", "a").unwrap().is_ready());
     cluster.stop().await;
 }
 
@@ -223,7 +221,7 @@ async fn a_silent_node_is_tainted_its_pods_not_ready_and_evicted_when_their_time
         "node.kubernetes.io/unreachable:NoSchedule",
     ];
     assert_eq!(taints(&cluster, "n1"), unreachable);
-    let is_ready = |name: &str| pods::is_ready(&cluster.api.one::<Pod>("default", name).unwrap());
+    let is_ready = |name: &str| cluster.api.one::<Pod>("default", name).unwrap().is_ready();
     assert_eq!(
         (is_ready("soon"), is_ready("never"), is_ready("other")),
         (false, false, true)

@@ -14,6 +14,7 @@ use crate::{
     machinery::{self, Client, Error, Key, Object, Outcome, Queue, Worker, pods},
 };
 use plan::{Candidates, Reason, is_never_bound, is_out_of_service};
+use skiff_objects::PodFacts as _;
 
 /// The interval between sweeps.
 const PERIOD: Duration = Duration::from_secs(20);
@@ -70,8 +71,8 @@ impl Controller {
             w.lock().note(old.map(|old| &**old), new.map(|new| &**new));
             // A terminating pod's replacement, and the detach of its volumes, should not wait for the next
             // sweep.
-            let terminating = new.filter(|pod| pod.is_terminating() && !pods::is_terminal(pod));
-            let node = terminating.and_then(|pod| caches.nodes.get("", pods::node_name(pod)));
+            let terminating = new.filter(|pod| pod.is_terminating() && !pod.has_ended());
+            let node = terminating.and_then(|pod| caches.nodes.get("", pod.node_name()));
             if node.is_some_and(|node| is_out_of_service(&node)) || new.is_some_and(|pod| is_never_bound(pod))
             {
                 q.add(sweep_key());
@@ -157,9 +158,10 @@ impl Controller {
         }
     }
 
+    #[expect(clippy::disallowed_fields, reason = "it writes the phase")]
     async fn delete(&self, pod: &Arc<Pod>, reason: Reason) -> Result<(), Error> {
         // No node will report a terminal phase, and a Job keeps its finalizer on the pod until there is one.
-        if !pods::is_terminal(pod) {
+        if !pod.has_ended() {
             let mut new = (**pod).clone();
             let status = new.status.get_or_insert_default();
             status.observed_generation = pod.metadata.generation;

@@ -6,11 +6,9 @@ use k8s_openapi::{
     api::core::v1::{Node, Pod},
     apimachinery::pkg::apis::meta::v1::Time,
 };
+use skiff_objects::{Conditions as _, PodFacts as _};
 
-use crate::{
-    lifecycle::node::plan::ready,
-    machinery::{Key, Object, pods},
-};
+use crate::machinery::{Key, Object};
 
 /// The most terminal pods to keep (Kubernetes, `--terminated-pod-gc-threshold`).
 const MAX_TERMINAL_PODS: usize = 12_500;
@@ -47,7 +45,7 @@ impl Candidates {
         if let Some(new) = new {
             if is_never_bound(new) {
                 self.never_bound.insert(new.key());
-            } else if pods::is_terminal(new) && !new.is_terminating() {
+            } else if new.has_ended() && !new.is_terminating() {
                 self.ended.insert(ended(new));
             }
         }
@@ -71,12 +69,12 @@ impl Candidates {
 
 /// Whether the pod is terminating, and has no node to finish the deletion.
 pub fn is_never_bound(pod: &Pod) -> bool {
-    pods::node_name(pod).is_empty() && pod.is_terminating()
+    pod.node_name().is_empty() && pod.is_terminating()
 }
 
 /// Whether a node is not ready, and an administrator has declared that it is shut down.
 pub fn is_out_of_service(node: &Node) -> bool {
-    has_out_of_service_taint(node) && ready(node) != Some("True")
+    has_out_of_service_taint(node) && !node.is_ready()
 }
 
 /// Whether an administrator has declared that a node is shut down.

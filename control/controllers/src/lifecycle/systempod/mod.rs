@@ -8,13 +8,12 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::{Endpoints, Node, Pod};
+use skiff_objects::PodFacts as _;
 use skiff_protocol::names::{node::SERVER, system_pod::Part};
 
 use crate::{
     DeleteOptions, Pool,
-    machinery::{
-        self, Caches, Client, Key, Object, Outcome, Queue, Worker, client::conversion, listen, pods,
-    },
+    machinery::{self, Caches, Client, Key, Object, Outcome, Queue, Worker, client::conversion, listen},
 };
 
 /// How often a silent server is checked. It may be back before its silence has changed any object.
@@ -79,7 +78,7 @@ impl Controller {
         let Some(pod) = caches.pods.get_key(&key) else {
             return self.create_mirror(&key).await;
         };
-        let (Some(part), Some(node)) = (part_of(&pod), caches.nodes.get("", pods::node_name(&pod))) else {
+        let (Some(part), Some(node)) = (part_of(&pod), caches.nodes.get("", pod.node_name())) else {
             return Ok(None);
         };
         if pod.is_terminating() {
@@ -120,7 +119,9 @@ impl Controller {
 }
 
 fn part_of(pod: &Pod) -> Option<Part> {
-    let images = pods::containers(pod).map(|container| container.image.as_deref().unwrap_or_default());
+    let images = pod
+        .init_and_main_containers()
+        .map(|container| container.image.as_deref().unwrap_or_default());
     Part::of(pod.namespace(), images)
 }
 

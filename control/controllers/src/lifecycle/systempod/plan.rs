@@ -10,12 +10,10 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use serde_json::{Value, json};
+use skiff_objects::{Conditions as _, NodeFacts as _, PodFacts as _};
 use skiff_protocol::names::system_pod::Part;
 
-use crate::{
-    lifecycle::node::plan::ready,
-    machinery::{Object, pods},
-};
+use crate::machinery::{Object, pods};
 
 pub(super) fn mirror_name(part: Part, node: &str) -> String {
     format!("{}-{node}", part.name())
@@ -47,6 +45,7 @@ pub(super) fn mirror(part: Part, node: &Node) -> Value {
 
 /// Returns the pod with its next status. A Node is ready only while its agent's network, proxy and DNS are
 /// up, so its condition is that of these parts.
+#[expect(clippy::disallowed_fields, reason = "it writes the phase")]
 pub(super) fn with_status(
     pod: &Pod,
     node: &Node,
@@ -55,12 +54,12 @@ pub(super) fn with_status(
     now: &Time,
 ) -> Pod {
     let mut new = pod.clone();
-    if pods::is_terminal(pod) {
+    if pod.has_ended() {
         return new;
     }
     let obstacle = if is_server_down {
         Some("ServerNotRunning")
-    } else if ready(node) != Some("True") {
+    } else if !node.is_ready() {
         Some("NodeNotReady")
     } else {
         None
@@ -83,13 +82,9 @@ pub(super) fn with_status(
     };
     status.phase = Some("Running".into());
     status.observed_generation = pod.metadata.generation;
-    status.container_statuses = Some(pods::containers(pod).map(running).collect());
-    let addresses = node
-        .status
-        .iter()
-        .flat_map(|status| status.addresses.iter().flatten());
-    let internal = addresses.filter(|address| address.type_ == "InternalIP");
-    let ips = Vec::from_iter(internal.map(|address| real_address(&address.address, real_range)));
+    status.container_statuses = Some(pod.init_and_main_containers().map(running).collect());
+    let internal = node.node_addresses("InternalIP");
+    let ips = Vec::from_iter(internal.map(|address| real_address(address, real_range)));
     if let Some(first) = ips.first() {
         status.host_ip = Some(first.clone());
         status.pod_ip = Some(first.clone());
@@ -137,7 +132,7 @@ mod tests {
         ] {
             let step = |pod: &Pod, now| with_status(pod, &node(ready), range, is_server_down, &Time(now));
             pod = step(&pod, jiff::Timestamp::UNIX_EPOCH);
-            assert_eq!(pods::is_ready(&pod), is_ready);
+            assert_eq!(pod.is_ready(), is_ready);
             assert_eq!(step(&pod, jiff::Timestamp::MAX), pod);
         }
         assert_eq!(pod.status.unwrap().pod_ip.unwrap(), "10.243.0.102");

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
+    net::IpAddr,
     sync::Arc,
 };
 
@@ -9,12 +10,10 @@ use k8s_openapi::{
     api::core::v1::{ObjectReference, Pod, Service, ServicePort},
     apimachinery::pkg::util::intstr::IntOrString,
 };
+use skiff_objects::{Conditions as _, PodFacts as _};
 use skiff_resources::validate::names;
 
-use crate::{
-    earlier_releases::name_if_valid,
-    machinery::{Object, pods},
-};
+use crate::{earlier_releases::name_if_valid, machinery::Object};
 
 /// Most endpoints in one slice.
 pub const MAX_ENDPOINTS: usize = 100;
@@ -92,7 +91,7 @@ pub fn of(service: &Service, pods: &[Arc<Pod>], zone: &dyn Fn(&str) -> Option<St
     for family in families(service) {
         // Each list of ports, and the number of its backends.
         let mut lists: HashMap<Numbers<'_>, (Arc<[Port]>, usize)> = HashMap::new();
-        for pod in pods.iter().filter(|p| !pods::is_terminal(p)) {
+        for pod in pods.iter().filter(|p| !p.has_ended()) {
             let Some(address) = address(pod, family) else {
                 continue;
             };
@@ -112,9 +111,9 @@ pub fn of(service: &Service, pods: &[Arc<Pod>], zone: &dyn Fn(&str) -> Option<St
                 (ports.collect(), 0)
             });
             *count += 1;
-            let serving = pods::is_ready(pod);
+            let serving = pod.is_ready();
             let terminating = pod.is_terminating();
-            let node = Some(pods::node_name(pod).to_owned()).filter(|n| !n.is_empty());
+            let node = Some(pod.node_name().to_owned()).filter(|n| !n.is_empty());
             backends.push(Backend {
                 family,
                 ports: Arc::clone(ports),
@@ -165,37 +164,28 @@ pub fn families(service: &Service) -> Vec<&'static str> {
     if known.is_empty() { vec!["IPv4"] } else { known }
 }
 
-/// Whether the Service is headless, so that clients get the addresses of its pods.
-pub fn is_headless(service: &Service) -> bool {
-    service.spec.as_ref().and_then(|s| s.cluster_ip.as_deref()) == Some("None")
-}
-
 /// Whether two states of a pod can give different endpoints.
 pub fn differ(old: &Pod, new: &Pod) -> bool {
-    let status = |p: &Pod| p.status.as_ref().map(|s| (s.pod_ip.clone(), s.pod_ips.clone()));
     old.uid() != new.uid()
         || old.labels() != new.labels()
         || old.is_terminating() != new.is_terminating()
-        || pods::is_ready(old) != pods::is_ready(new)
-        || pods::is_terminal(old) != pods::is_terminal(new)
-        || pods::node_name(old) != pods::node_name(new)
-        || status(old) != status(new)
+        || old.is_ready() != new.is_ready()
+        || old.has_ended() != new.has_ended()
+        || old.node_name() != new.node_name()
+        || old.ips() != new.ips()
 }
 
 fn address(pod: &Pod, family: &str) -> Option<String> {
-    let status = pod.status.as_ref()?;
-    let listed = status.pod_ips.iter().flatten().map(|p| &p.ip);
-    let all = listed.chain(status.pod_ip.iter()).filter(|ip| !ip.is_empty());
-    all.into_iter()
-        .find(|ip| ip.contains(':') == (family == "IPv6"))
-        .cloned()
+    let is_in_family = |ip: &IpAddr| ip.is_ipv6() == (family == "IPv6");
+    Some(pod.ips().into_iter().find(is_in_family)?.to_string())
 }
 
 fn hostname(service: &Service, pod: &Pod) -> Option<String> {
     let spec = pod.spec.as_ref()?;
-    (spec.subdomain.as_deref() == Some(service.name()))
-        .then(|| name_if_valid(&spec.hostname, names::dns1123_label))
-        .flatten()
+    if spec.subdomain.as_deref() != Some(service.name()) {
+        return None;
+    }
+    name_if_valid(&spec.hostname, names::dns1123_label)
 }
 
 /// Returns the name and protocol of a named `targetPort`.
@@ -209,7 +199,7 @@ fn target_name(port: &ServicePort) -> Option<(&str, &str)> {
 /// Returns the numbers of those of a pod's ports that are in `names`. The first of a name counts.
 fn numbers<'a>(pod: &'a Pod, names: &HashSet<(&'a str, &'a str)>) -> Numbers<'a> {
     let mut numbers = Numbers::new();
-    for port in pod.spec.iter().flat_map(pods::ports) {
+    for port in pod.pod_ports() {
         if let Some(name) = port.name.as_deref()
             && let key = (name, port.protocol.as_deref().unwrap_or("TCP"))
             && names.contains(&key)

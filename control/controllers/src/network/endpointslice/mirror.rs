@@ -7,6 +7,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use parking_lot::Mutex;
+use skiff_objects::ServiceFacts as _;
 
 use super::{
     backends::{self, Backend, Port},
@@ -138,7 +139,7 @@ fn plan(service: &Service, backends: &[Backend], existing: Option<&Endpoints>) -
     let shown = backends
         .iter()
         .filter(|b| b.family == family && (publish_all || !b.terminating));
-    let headless = backends::is_headless(service);
+    let headless = service.is_headless();
     let has_ports = service
         .spec
         .iter()

@@ -28,6 +28,7 @@ use crate::{
     DeleteOptions,
     machinery::{self, Caches, Client, Error, Key, Object, Outcome, Queue, Wait, Worker, pods, selector},
 };
+use skiff_objects::ServiceFacts as _;
 use slices::{MANAGED_BY, MANAGER, Plan};
 use trigger::{Triggers, annotate};
 
@@ -185,9 +186,10 @@ fn listen(caches: &Arc<Caches>, queue: &Arc<Queue<Key>>) {
 
 /// Returns the selector of a Service whose endpoints this controller manages.
 fn selector_of(service: &Service) -> Option<&std::collections::BTreeMap<String, String>> {
-    let spec = service.spec.as_ref()?;
-    let external = spec.type_.as_deref() == Some("ExternalName");
-    spec.selector.as_ref().filter(|s| !s.is_empty() && !external)
+    if service.is_external_name() {
+        return None;
+    }
+    service.spec.as_ref()?.selector.as_ref().filter(|s| !s.is_empty())
 }
 
 /// Returns the selected pods that have an address.

@@ -14,6 +14,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use skiff_objects::ServiceFacts as _;
 use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 pub use skiff_protocol::names::service::HEADLESS;
 
@@ -57,7 +58,7 @@ pub fn plan(service: &Service, backends: &[Backend], existing: Vec<Arc<EndpointS
     }
     let mut labels = service.labels().clone();
     labels.remove(HEADLESS);
-    if backends::is_headless(service) {
+    if service.is_headless() {
         labels.insert(HEADLESS.into(), String::new());
     }
     arrange(&common(service, MANAGER, labels), groups, existing)

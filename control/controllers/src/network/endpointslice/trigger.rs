@@ -33,8 +33,8 @@ struct ServiceState {
 impl Triggers {
     /// The earliest change since the last call for this service; for a new service, its creation.
     pub fn next(&self, service: &Service, pods: &[Arc<Pod>]) -> Option<Timestamp> {
-        let created = service.metadata.creation_timestamp.as_ref().map(|time| time.0);
-        let since = |pod: &Arc<Pod>| Some((pod.name().to_owned(), pods::ready_since(pod)?));
+        let created = service.created_at();
+        let since = |pod: &Arc<Pod>| Some((pod.name().to_owned(), pods::readiness_changed_at(pod)?));
         let now = ServiceState {
             created,
             pods: pods.iter().filter_map(since).collect(),
@@ -49,7 +49,7 @@ impl Triggers {
             .iter()
             .filter(|(name, time)| before.pods.get(*name).is_none_or(|last| last < *time));
         let changed = changed.map(|(_, time)| *time);
-        let again = created.filter(|_| before.created < created);
+        let again = if before.created < created { created } else { None };
         let earliest = changed.chain(again).min();
         services.insert(service.key(), now);
         earliest

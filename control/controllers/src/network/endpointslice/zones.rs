@@ -6,16 +6,14 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use skiff_formats::quantity::Quantity;
+use skiff_objects::Conditions as _;
 use skiff_protocol::names::{
     node::CONTROL_PLANE,
     topology::{MODES, ZONE},
 };
 
 use super::backends::Backend;
-use crate::{
-    lifecycle::node::plan::ready,
-    machinery::{Caches, Key, Object, Queue},
-};
+use crate::machinery::{Caches, Key, Object, Queue};
 
 /// The most load of an endpoint, in percent of the average.
 const MAX_LOAD_PERCENT: u128 = 120;
@@ -67,7 +65,7 @@ pub fn assign(nodes: &[Arc<Node>], backends: &mut [Backend]) {
 /// Returns the zone and the CPUs of a node that counts.
 fn share(node: &Node) -> Option<(Option<&String>, Option<&str>)> {
     let labels = node.labels();
-    if ready(node) != Some("True") || labels.contains_key(CONTROL_PLANE) || labels.contains_key(MASTER) {
+    if !node.is_ready() || labels.contains_key(CONTROL_PLANE) || labels.contains_key(MASTER) {
         return None;
     }
     let cpu = node

@@ -57,6 +57,7 @@ async fn write(client: &Client, old: Option<&Service>, new: &Service) -> Result<
     }
 }
 
+#[expect(clippy::disallowed_fields, reason = "it writes the cluster IP")]
 pub async fn reconcile_marker(client: &Client, resolution: &Resolution) -> Result<(), Error> {
     let (namespace, name) = MARKER_SERVICE;
     let old = client.caches.services.get(namespace, name);
@@ -106,6 +107,7 @@ pub fn unused(client: &Client, resolution: &Resolution, has_pool: bool) -> Vec<A
 
 /// Creates or updates the Service of a Gateway. An unavailable address is not requested, so the Gateway keeps
 /// the one that it has.
+#[expect(clippy::disallowed_fields, reason = "it writes the type")]
 pub async fn allocate(client: &Client, pool: &Pool, gateway: &Gateway) -> Result<(), Fault> {
     let meta = gateway.meta();
     let mut owned = client

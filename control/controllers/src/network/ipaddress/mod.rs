@@ -10,6 +10,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use skiff_objects::ServiceFacts as _;
 
 use crate::{
     DeleteOptions,
@@ -106,14 +107,11 @@ impl Controller {
     }
 }
 
-/// Returns a claim for each cluster IP. The only valid value that is not an address is `None`.
+/// Returns a claim for each cluster IP.
 fn claims(service: &Service) -> Vec<Claim> {
-    let addresses = service
-        .spec
-        .iter()
-        .flat_map(|spec| spec.cluster_ips.iter().flatten());
-    addresses
-        .filter_map(|address| address.parse().ok())
+    service
+        .cluster_ips()
+        .into_iter()
         .map(|address| Claim {
             address,
             service: service.key(),

@@ -41,6 +41,7 @@ impl Handover {
 }
 
 /// Creates or deletes the marker.
+#[expect(clippy::disallowed_fields, reason = "it writes the cluster IP")]
 pub(super) async fn reconcile_marker(client: &Client, handover: &Handover, is_enabled: bool) -> Outcome {
     let services = &client.caches.services;
     let is_handed_over = handover.is_done(client);

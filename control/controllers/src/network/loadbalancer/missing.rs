@@ -9,12 +9,12 @@ use std::{
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
+use skiff_objects::{Conditions as _, ServiceFacts as _};
 use skiff_protocol::names::{
     load_balancer::{LOCAL_ADDRESSES, MISSING_ADDRESSES},
     service::is_unproxied,
 };
 
-use super::is_ready;
 use crate::machinery::Object;
 
 /// Returns the addresses that a node neither has nor can announce.
@@ -26,7 +26,7 @@ fn listed(node: &Node) -> impl Iterator<Item = Ipv4Addr> {
 
 /// Whether there is a ready node, and every ready node lacks the address.
 pub(super) fn is_unreachable(address: Ipv4Addr, nodes: &[Arc<Node>]) -> bool {
-    let mut ready = nodes.iter().filter(|node| is_ready(node)).peekable();
+    let mut ready = nodes.iter().filter(|node| node.is_ready()).peekable();
     ready.peek().is_some() && ready.all(|node| listed(node).any(|missing| missing == address))
 }
 
@@ -37,7 +37,7 @@ pub(super) fn affected(
     new: Option<&Arc<Node>>,
     all: impl FnOnce() -> Vec<Arc<Node>>,
 ) -> BTreeSet<Ipv4Addr> {
-    let report = |node: &Arc<Node>| is_ready(node).then(|| BTreeSet::from_iter(listed(node)));
+    let report = |node: &Arc<Node>| node.is_ready().then(|| BTreeSet::from_iter(listed(node)));
     match (old.and_then(report), new.and_then(report)) {
         (None, None) => BTreeSet::new(),
         (Some(before), Some(after)) => &before ^ &after,
@@ -50,13 +50,14 @@ pub(super) fn affected(
 
 /// Returns the `externalIPs` that the nodes' proxies are to serve.
 pub(super) fn external_ips(service: &Service) -> &[String] {
-    let Some(spec) = service.spec.as_ref().filter(|_| !is_unproxied(service.labels())) else {
-        return &[];
-    };
-    if spec.cluster_ip.as_deref() == Some("None") || spec.type_.as_deref() == Some("ExternalName") {
+    if is_unproxied(service.labels()) || !service.needs_cluster_ip() {
         return &[];
     }
-    spec.external_ips.as_deref().unwrap_or_default()
+    let listed = service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.external_ips.as_deref());
+    listed.unwrap_or_default()
 }
 
 /// Returns the first of a Service's `externalIPs` that no ready node has. A node that does not list its
@@ -67,7 +68,7 @@ pub(super) fn external_ip(service: &Service, nodes: impl FnOnce() -> Vec<Arc<Nod
         return None;
     }
     let mut ranges: Vec<IpNet> = Vec::new();
-    for node in nodes().iter().filter(|node| is_ready(node)) {
+    for node in nodes().iter().filter(|node| node.is_ready()) {
         for range in node.annotations().get(LOCAL_ADDRESSES)?.split(',') {
             ranges.push(range.parse().ok()?);
         }

@@ -50,6 +50,7 @@ use crate::{
 };
 pub use pool::{Network, Pool, PoolError, Refusal, address as pool_address};
 use sharing::Tenure;
+use skiff_objects::{Conditions as _, NodeFacts as _, ServiceFacts as _};
 use status::{has_condition, set_conditions, set_ingress};
 
 pub struct Controller {
@@ -333,8 +334,7 @@ fn terms(service: &Arc<Service>) -> impl PartialEq + '_ {
 }
 
 fn is_ours(service: &Service) -> bool {
-    let spec = service.spec.as_ref();
-    spec.is_some_and(|s| s.type_.as_deref() == Some("LoadBalancer") && s.load_balancer_class.is_none())
+    service.is_load_balancer() && service.spec.iter().all(|spec| spec.load_balancer_class.is_none())
 }
 
 /// Whether this controller has something to write into a Service's status, or to remove from it.
@@ -370,11 +370,6 @@ fn is_on_hosts(service: &Service, nodes: &[Arc<Node>], slices: &[Arc<EndpointSli
     })
 }
 
-fn is_ready(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|s| s.conditions.iter().flatten());
-    conditions.any(|c| c.type_ == "Ready" && c.status == "True")
-}
-
 /// All addresses of a node.
 fn listed(node: &Node) -> &[NodeAddress] {
     let status = node.status.as_ref();
@@ -384,16 +379,12 @@ fn listed(node: &Node) -> &[NodeAddress] {
 /// Returns a node's addresses for external clients; empty for an excluded node. External addresses take
 /// precedence over internal ones.
 pub(crate) fn addresses(node: &Node) -> Vec<&str> {
-    if !is_ready(node) || node.is_terminating() || node.labels().contains_key(EXCLUDED) {
+    if !node.is_ready() || node.is_terminating() || node.labels().contains_key(EXCLUDED) {
         return Vec::new();
     }
-    let of = |kind: &str| -> Vec<&str> {
-        let wanted = listed(node).iter().filter(|a| a.type_ == kind);
-        wanted.map(|a| a.address.as_str()).collect()
-    };
-    let external = of("ExternalIP");
+    let external = Vec::from_iter(node.node_addresses("ExternalIP"));
     if external.is_empty() {
-        of("InternalIP")
+        node.node_addresses("InternalIP").collect()
     } else {
         external
     }
@@ -413,7 +404,7 @@ fn balancer_addresses(node: &Node) -> Vec<&str> {
 /// Everything about a node that decides which services get its addresses, or are reached at its machine.
 fn node_inputs(node: &Node) -> (bool, Vec<&str>, [Option<&String>; 4]) {
     (
-        is_ready(node),
+        node.is_ready(),
         addresses(node),
         [SERVED, LOWEST_PORT, LOOPBACK_ADDRESS, LOCAL_ADDRESSES].map(|key| node.annotations().get(key)),
     )

@@ -7,6 +7,7 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::{Pod, Service};
+use skiff_objects::{Conditions as _, PodFacts as _};
 use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 use skiff_protocol::sleep::{Footprint, Reason, SLEEP_AFTER};
 use skiff_resources::value::text;
@@ -16,7 +17,7 @@ use super::{
     claims, service,
     workload::{self, Tree},
 };
-use crate::machinery::{Client, Object, pods};
+use crate::machinery::{Client, Object};
 use crate::network::endpointslice::slices::{MANAGED_BY, MANAGER};
 
 /// The most Services and workloads in one transaction.
@@ -188,16 +189,17 @@ fn check(client: &Client, pod: &Pod) -> Result<(), Blocker> {
             return Err(Blocker::Moving(claim.clone()));
         }
     }
-    let mut ports = pod.spec.iter().flat_map(pods::ports);
-    if ports.any(|port| port.host_port > Some(0))
-        || pod.spec.iter().any(|spec| spec.host_network == Some(true))
-    {
+    if listens_on_host(pod) {
         return Err(Blocker::OnHost(pod.name().into()));
     }
-    if !pods::is_ready(pod) {
+    if !pod.is_ready() {
         return Err(Blocker::NotReady(pod.name().into()));
     }
     Ok(())
+}
+
+fn listens_on_host(pod: &Pod) -> bool {
+    pod.uses_host_network() || pod.pod_ports().any(|port| port.host_port > Some(0))
 }
 
 fn footprint(all: &[Arc<Pod>]) -> String {
@@ -208,11 +210,28 @@ fn footprint(all: &[Arc<Pod>]) -> String {
     let mounted = volumes.filter_map(|volume| volume.image.as_ref()?.reference.clone());
     let images = all
         .iter()
-        .flat_map(|pod| pods::containers(pod))
+        .flat_map(|pod| pod.init_and_main_containers())
         .filter_map(|container| container.image.clone());
     Footprint::new(
-        all.iter().map(|pod| pods::node_name(pod).into()),
+        all.iter().map(|pod| pod.node_name().into()),
         images.chain(mounted),
     )
     .to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::listens_on_host;
+
+    #[test]
+    fn the_host_port_of_a_sidecar_blocks_sleep_and_that_of_an_ordinary_init_container_does_not() {
+        for (policy, expected) in [(Some("Always"), true), (None, false)] {
+            let ports = json!([{"containerPort": 80, "hostPort": 8080}]);
+            let init = json!({"name": "init", "restartPolicy": policy, "ports": ports});
+            let pod = json!({"spec": {"containers": [], "initContainers": [init]}});
+            assert_eq!(listens_on_host(&from_value(pod).unwrap()), expected);
+        }
+    }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, Service};
+use skiff_objects::Conditions as _;
 use skiff_protocol::sleep::Reason;
 use skiff_sleep_plan::{Facts, Record, Workload};
 
@@ -85,7 +86,7 @@ impl<'a> ObservedState<'a> {
             is_stopped: pods.is_empty() && !has_saved && is_stopped(),
             is_observed: is_withdrawn && self.trees().all(|tree| tree.is_observed()),
             has_pods: !pods.is_empty(),
-            has_ready_pod: pods.iter().any(|pod| pods::is_ready(pod)),
+            has_ready_pod: pods.iter().any(|pod| pod.is_ready()),
             cannot_start: !pods.is_empty()
                 && pods
                     .iter()
@@ -155,9 +156,7 @@ fn obstacle(pod: &Pod) -> Option<(bool, String)> {
             .flatten()
             .fold(format!("pod {}", pod.name()), |text, part| text + ": " + part)
     };
-    if let Some(unscheduled) =
-        pods::condition(pod, "PodScheduled").filter(|condition| condition.status == "False")
-    {
+    if let Some(unscheduled) = pod.condition_if("PodScheduled", "False") {
         return Some((false, describe(&unscheduled.reason, &unscheduled.message)));
     }
     let obstacles = pods::container_statuses(pod).filter_map(|container| {

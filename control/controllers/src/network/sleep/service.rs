@@ -6,12 +6,13 @@ use k8s_openapi::{
     api::core::v1::{Pod, Service},
     apimachinery::pkg::apis::meta::v1::Condition,
 };
+use skiff_objects::{PodFacts as _, ServiceFacts as _};
 use skiff_protocol::names::service::is_unproxied;
 use skiff_protocol::sleep::{CONDITION, Reason, SLEEP_AFTER, Settings};
 use skiff_sleep_plan::{RECORD, Record, unsupported};
 
 use crate::machinery::{
-    Caches, Object, pods,
+    Caches, Object,
     selector::{self, Labels},
 };
 
@@ -69,12 +70,11 @@ pub fn sleep_after(service: &Service) -> Option<Duration> {
 
 /// Returns the selector of a Service whose connections pass through the proxies.
 pub fn selector(service: &Service) -> Option<&Labels> {
-    let spec = service.spec.as_ref()?;
-    let is_proxied =
-        spec.cluster_ip.as_deref() != Some("None") && spec.type_.as_deref() != Some("ExternalName");
-    spec.selector
-        .as_ref()
-        .filter(|selector| is_proxied && !selector.is_empty())
+    if !service.needs_cluster_ip() {
+        return None;
+    }
+    let selector = service.spec.as_ref()?.selector.as_ref();
+    selector.filter(|selector| !selector.is_empty())
 }
 
 pub fn selects(service: &Service, labels: &Labels) -> bool {
@@ -109,7 +109,7 @@ pub fn sleeping_user(caches: &Caches, namespace: &str, claim: &str) -> Option<Ar
 }
 
 pub fn is_live(pod: &Pod) -> bool {
-    !pod.is_terminating() && !pods::is_terminal(pod)
+    !pod.is_terminating() && !pod.has_ended()
 }
 
 pub fn live_pods(caches: &Caches, service: &Service) -> Vec<Arc<Pod>> {

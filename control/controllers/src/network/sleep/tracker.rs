@@ -8,12 +8,13 @@ use k8s_openapi::api::{
     core::v1::{PersistentVolume, Pod, ReplicationController, Service},
 };
 use parking_lot::Mutex;
+use skiff_objects::Conditions as _;
 use skiff_protocol::sleep::{Reason, SAVED_REPLICAS};
 use skiff_sleep_plan::RECORD;
 use tokio::time::Instant;
 
 use super::{claims, service};
-use crate::machinery::{Cached, Caches, Key, Object, Queue, Scalable, pods, selector::Labels};
+use crate::machinery::{Cached, Caches, Key, Object, Queue, Scalable, selector::Labels};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Work {
@@ -216,7 +217,7 @@ impl Tracker {
 
     fn pod_changed(&self, caches: &Caches, old: Option<&Pod>, new: Option<&Pod>) {
         let [before, after] =
-            [old, new].map(|pod| pod.filter(|pod| service::is_live(pod)).map(pods::is_ready));
+            [old, new].map(|pod| pod.filter(|pod| service::is_live(pod)).map(Pod::is_ready));
         let relabelled = old.filter(|old| new.is_none_or(|new| new.labels() != old.labels()));
         for pod in relabelled.into_iter().chain(new) {
             self.update_selecting(caches, pod.namespace(), pod.labels(), |memory| {

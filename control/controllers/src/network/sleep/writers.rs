@@ -6,9 +6,10 @@
 use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::{apps::v1::ReplicaSet, core::v1::Pod};
+use skiff_objects::PodFacts as _;
 
 use super::service;
-use crate::machinery::{Caches, Client, Error, Object, pods};
+use crate::machinery::{Caches, Client, Error, Object};
 
 /// The annotation of a pod that sleep deletes. Its workload creates no pod until the marked one has ended.
 const EXCLUSIVE: &str = "skiff.dev/sleep-exclusive";
@@ -53,7 +54,7 @@ pub fn must_wait(caches: &Caches, set: &ReplicaSet) -> bool {
         .chain([set.uid()])
         .flat_map(|uid| caches.pods.members(set.namespace(), uid));
     members
-        .filter(|member| member.is_deleting && !member.summary.is_terminal)
+        .filter(|member| member.is_deleting && !member.summary.has_ended)
         .filter_map(|member| caches.pods.get_key(&member.key))
         .any(|pod| pod.annotations().contains_key(EXCLUSIVE))
 }
@@ -61,7 +62,9 @@ pub fn must_wait(caches: &Caches, set: &ReplicaSet) -> bool {
 fn is_writer(pod: &Pod) -> bool {
     let Some(spec) = &pod.spec else { return false };
     spec.volumes.iter().flatten().any(|volume| {
-        let mounts = pods::containers(pod).flat_map(|container| container.volume_mounts.iter().flatten());
+        let mounts = pod
+            .init_and_main_containers()
+            .flat_map(|container| container.volume_mounts.iter().flatten());
         let is_read_only = mounts
             .filter(|mount| mount.name == volume.name)
             .map(|mount| mount.read_only == Some(true))

@@ -9,8 +9,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use k8s_openapi::api::core::v1::{Event, Node, Pod};
 use serde_json::{Value, json};
+use skiff_objects::{Conditions as _, PodFacts as _};
 
-use crate::{DeleteOptions, machinery::pods, testing::Cluster};
+use crate::{DeleteOptions, testing::Cluster};
 
 fn pod(name: &str, cpu: &str, spec: Value) -> Value {
     let mut value = json!({
@@ -38,7 +39,12 @@ async fn blink() {
 }
 
 fn node_of(cluster: &Cluster, pod: &str) -> String {
-    pods::node_name(&cluster.api.one::<Pod>("default", pod).unwrap()).to_owned()
+    cluster
+        .api
+        .one::<Pod>("default", pod)
+        .unwrap()
+        .node_name()
+        .to_owned()
 }
 
 /// Removes a pod without a grace period, as its node does once it has stopped.
@@ -66,7 +72,7 @@ fn assert_refused(cluster: &Cluster, pod: &str, part: &str) {
 
 fn refusal(cluster: &Cluster, pod: &str) -> String {
     let pod: Pod = cluster.api.one("default", pod).unwrap();
-    let condition = pods::condition(&pod, "PodScheduled").unwrap();
+    let condition = pod.condition("PodScheduled").unwrap();
     assert_eq!(
         (condition.status.as_str(), condition.reason.as_deref()),
         ("False", Some("Unschedulable"))
@@ -308,7 +314,7 @@ async fn many_pods_are_spread_evenly_and_bound_in_few_calls() {
     // The kind of the pods' owner is unknown, so the garbage collector leaves them alone.
     cluster
         .until("all bound", Duration::from_secs(30), |api| {
-            api.all::<Pod>().iter().all(|p| !pods::node_name(p).is_empty())
+            api.all::<Pod>().iter().all(|p| !p.node_name().is_empty())
         })
         .await;
     eprintln!(
@@ -318,7 +324,7 @@ async fn many_pods_are_spread_evenly_and_bound_in_few_calls() {
     );
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for pod in cluster.api.all::<Pod>() {
-        *counts.entry(pods::node_name(&pod).to_owned()).or_default() += 1;
+        *counts.entry(pod.node_name().to_owned()).or_default() += 1;
     }
     assert_eq!(counts.len(), 100);
     assert!(counts.values().all(|n| *n == 10), "{counts:?}");
@@ -361,7 +367,7 @@ async fn a_trickle_of_stored_events_delays_a_binding_for_at_most_a_minute() {
     cluster.start();
     let waiting = || {
         let all = cluster.api.all::<Pod>();
-        all.iter().filter(|pod| pods::node_name(pod).is_empty()).count()
+        all.iter().filter(|pod| pod.node_name().is_empty()).count()
     };
     tokio::time::sleep(Duration::from_secs(55)).await;
     assert_ne!(waiting(), 0);
@@ -424,7 +430,7 @@ async fn a_refusal_names_its_action_and_the_pods_generation() {
     blink().await;
     let pod: Pod = cluster.api.one("default", "large").unwrap();
     assert_eq!(
-        pods::condition(&pod, "PodScheduled").unwrap().observed_generation,
+        pod.condition("PodScheduled").unwrap().observed_generation,
         Some(1)
     );
     let actions: Vec<_> = cluster

@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use skiff_objects::{Conditions as _, PodFacts as _};
 use tokio::time::sleep;
 
 use super::*;
@@ -63,7 +64,7 @@ async fn the_lowest_pod_is_marked_and_deleted_and_the_preemptor_follows_at_once(
         "0/1 nodes are available: 1 Insufficient cpu."
     );
     let low: Pod = cluster.api.one("default", "low").unwrap();
-    let condition = pods::condition(&low, "DisruptionTarget").unwrap();
+    let condition = low.condition("DisruptionTarget").unwrap();
     assert_eq!(condition.reason.as_deref(), Some("PreemptionByScheduler"));
     assert_eq!(
         events(&cluster, "Preempted"),
@@ -370,17 +371,14 @@ async fn killed_at_any_write_preemption_ends_with_the_same_victims() {
         let left = cluster.api.all::<Pod>();
         let placed: Vec<_> = left
             .iter()
-            .map(|p| format!("{}@{}", p.name(), pods::node_name(p)))
+            .map(|p| format!("{}@{}", p.name(), p.node_name()))
             .collect();
         assert_eq!(
             placed,
             ["a@n1", "b@n1", "c@n1", "filler@", "urgent@n2", "z@n2"],
             "killed after {writes} writes"
         );
-        assert!(
-            left.iter()
-                .all(|p| pods::condition(p, "DisruptionTarget").is_none())
-        );
+        assert!(left.iter().all(|p| p.condition("DisruptionTarget").is_none()));
         cluster.stop().await;
         if survived {
             assert!(writes > 6, "a preemption takes more than {writes} writes");

@@ -11,6 +11,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::api::resource::Quantity as ApiQuantity,
 };
+use skiff_objects::{Conditions as _, PodFacts as _};
 use skiff_resources::quantity::Quantity;
 
 use super::{
@@ -120,11 +121,11 @@ impl Calculator<'_> {
         let live = self
             .pods
             .iter()
-            .filter(|pod| !pod.is_terminating() && pods::phase(pod) != "Failed");
+            .filter(|pod| !pod.is_terminating() && pod.phase() != "Failed");
         for pod in live {
             let weight = requested.map_or(Ok(1.0), |(name, container)| request(pod, name, container))?;
             match samples.get(pod.name()) {
-                _ if pods::phase(pod) == "Pending" => unready.add(0.0, weight),
+                _ if pod.phase() == "Pending" => unready.add(0.0, weight),
                 None => missing.add(0.0, weight),
                 Some(sample) if is_cpu && self.is_starting(pod, sample) => unready.add(0.0, weight),
                 Some(sample) => ready.add(sample.value as f64, weight),
@@ -174,13 +175,13 @@ impl Calculator<'_> {
     /// Whether a pod's CPU usage may be that of its start-up.
     fn is_starting(&self, pod: &Pod, sample: &PodSample) -> bool {
         let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
-        let (Some(started), Some(changed)) = (started, pods::ready_since(pod)) else {
+        let (Some(started), Some(changed)) = (started, pods::readiness_changed_at(pod)) else {
             return true;
         };
         if self.now.duration_since(started.0) < CPU_INITIALIZATION {
-            !pods::is_ready(pod) || sample.since < changed
+            !pod.is_ready() || sample.since < changed
         } else {
-            !pods::is_ready(pod) && changed.duration_since(started.0) < INITIAL_READINESS_DELAY
+            !pod.is_ready() && changed.duration_since(started.0) < INITIAL_READINESS_DELAY
         }
     }
 
@@ -201,9 +202,8 @@ impl Calculator<'_> {
             (total / (goal * f64::from(self.scale.desired)), total / goal)
         } else {
             let goal = positive(target.value.as_ref())?;
-            let is_serving = |pod: &&Arc<Pod>| {
-                pods::phase(pod) == "Running" && pods::is_ready(pod) && !pod.is_terminating()
-            };
+            let is_serving =
+                |pod: &&Arc<Pod>| pod.phase() == "Running" && pod.is_ready() && !pod.is_terminating();
             let ready = if is_off {
                 1
             } else {
@@ -254,7 +254,7 @@ fn request(pod: &Pod, resource: &str, only: Option<&str>) -> Result<f64, Autosca
         return Ok(of_pod);
     }
     let mut total = None;
-    for container in pods::with_sidecars(spec) {
+    for container in pod.long_running_containers() {
         if only.is_none_or(|name| name == container.name) {
             let missing = || AutoscaleError::NoRequest {
                 resource: resource.into(),

@@ -26,12 +26,13 @@ use parking_lot::Mutex;
 use crate::machinery::{
     self, Client, Key, Object, Outcome, Queue, Severity, Wait, Worker,
     history::{REVISION_LABEL, Revisioned},
-    listen, pods,
+    listen,
     replica::Replica,
 };
 use backoff::Backoff;
 use placement::Placement;
 use plan::{ObservedState, Slot};
+use skiff_objects::PodFacts as _;
 
 /// A backoff, after the uid and generation of the set that it applies to.
 type ScopedBackoff = (String, Option<i64>, Backoff);
@@ -130,10 +131,7 @@ impl Controller {
     fn slots(&self, set: &DaemonSet, prototype: &Pod, mut pods: Vec<Arc<Pod>>) -> Vec<Slot> {
         let caches = &self.client.caches;
         let now = self.client.now();
-        pods.sort_by_cached_key(|pod| {
-            let created = pod.metadata.creation_timestamp.as_ref().map(|t| t.0);
-            (pods::node_name(pod).is_empty(), created, pod.key())
-        });
+        pods.sort_by_cached_key(|pod| (pod.node_name().is_empty(), pod.created_at(), pod.key()));
         let mut by_node: BTreeMap<String, Vec<Replica>> = BTreeMap::new();
         for pod in pods {
             let node = placement::target_node(&pod).unwrap_or_default().to_owned();
@@ -152,7 +150,7 @@ impl Controller {
             });
         }
         for (node, mut replicas) in by_node {
-            replicas.retain(|r| pods::node_name(&r.pod).is_empty());
+            replicas.retain(|r| r.pod.node_name().is_empty());
             slots.push(Slot {
                 node,
                 placement: Placement::Remove,
@@ -168,28 +166,16 @@ impl Controller {
         let set = observed.set;
         let now = self.client.now();
         let plan = self.with_backoff(set, |backoff| plan::plan(observed, backoff, now));
-        for pod in plan.delete.iter().filter(|pod| pods::is_terminal(pod)) {
-            let node = pods::node_name(pod);
+        for pod in plan.delete.iter().filter(|pod| pod.has_ended()) {
+            let node = pod.node_name();
             self.with_backoff(set, |backoff| backoff.record(node, now));
-            let (kind, reason, text) = match pods::phase(pod) {
-                "Failed" => (
-                    Severity::Warning,
-                    "FailedDaemonPod",
-                    format!(
-                        "Found failed daemon pod {} on node {node}, will try to kill it",
-                        pod.key()
-                    ),
-                ),
-                _ => (
-                    Severity::Normal,
-                    "SucceededDaemonPod",
-                    format!(
-                        "Found succeeded daemon pod {} on node {node}, will try to delete it",
-                        pod.key()
-                    ),
-                ),
+            let (severity, reason, state, verb) = match pod.phase() {
+                "Failed" => (Severity::Warning, "FailedDaemonPod", "failed", "kill"),
+                _ => (Severity::Normal, "SucceededDaemonPod", "succeeded", "delete"),
             };
-            client.event(set, kind, reason, text);
+            let key = pod.key();
+            let text = format!("Found {state} daemon pod {key} on node {node}, will try to {verb} it");
+            client.event(set, severity, reason, text);
         }
         let deleted = client.delete_pods(set, &plan.delete).await;
         let pods: Vec<Pod> = plan

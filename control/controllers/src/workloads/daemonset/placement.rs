@@ -4,10 +4,11 @@ use k8s_openapi::api::{
     apps::v1::DaemonSet,
     core::v1::{Node, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Toleration},
 };
+use skiff_objects::PodFacts as _;
 use skiff_resources::kinds::daemon_set::TEMPLATE_GENERATION;
 
 use crate::{
-    machinery::{Object, history::REVISION_LABEL, podcontrol, pods},
+    machinery::{Object, history::REVISION_LABEL, podcontrol},
     scheduler::filter::{is_tolerated, matches_node, required_terms, untolerated},
 };
 
@@ -45,8 +46,8 @@ pub fn prototype(set: &DaemonSet, hash: &str) -> Pod {
     if let Some(generation) = set.annotations().get(TEMPLATE_GENERATION) {
         labels.insert("pod-template-generation".into(), generation.clone());
     }
+    let network = pod.uses_host_network().then_some(NETWORK_UNAVAILABLE);
     let spec = pod.spec.get_or_insert_default();
-    let network = (spec.host_network == Some(true)).then_some(NETWORK_UNAVAILABLE);
     let tolerations = spec.tolerations.get_or_insert_default();
     for (key, effect) in TOLERATED.into_iter().chain(network) {
         let toleration = Toleration {
@@ -108,8 +109,8 @@ pub fn for_node(prototype: &Pod, node: &str) -> Pod {
 
 /// The node that a pod is bound to, or that its affinity names.
 pub fn target_node(pod: &Pod) -> Option<&str> {
-    if !pods::node_name(pod).is_empty() {
-        return Some(pods::node_name(pod));
+    if !pod.node_name().is_empty() {
+        return Some(pod.node_name());
     }
     let terms = required_terms(pod.spec.as_ref()?)?;
     let mut fields = terms.iter().flat_map(|term| term.match_fields.iter().flatten());

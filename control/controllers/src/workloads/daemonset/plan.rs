@@ -10,11 +10,11 @@ use k8s_openapi::{
     },
     apimachinery::pkg::util::intstr::IntOrString,
 };
+use skiff_objects::PodFacts as _;
 
 use super::{backoff::Backoff, placement::Placement};
 use crate::machinery::{
     amounts::{Round, scaled},
-    pods,
     replica::{Replica, count, non_zero},
 };
 
@@ -78,7 +78,7 @@ pub fn plan(observed: &ObservedState<'_>, backoff: &Backoff, now: Timestamp) -> 
             continue;
         }
         // Without surge, a terminating pod keeps its node until its containers have stopped.
-        let is_gone = |r: &Replica| r.terminating && (surges || pods::is_terminal(&r.pod));
+        let is_gone = |r: &Replica| r.terminating && (surges || r.pod.has_ended());
         if slot.placement == Placement::Run && slot.replicas.iter().all(is_gone) {
             plan.create.push(slot.node.clone());
         }
@@ -124,7 +124,7 @@ fn delete_terminal(slot: &Slot, delay: Option<Duration>, plan: &mut Plan) {
     for replica in slot
         .replicas
         .iter()
-        .filter(|r| !r.terminating && pods::is_terminal(&r.pod))
+        .filter(|r| !r.terminating && r.pod.has_ended())
     {
         match delay {
             Some(delay) => plan.again = plan.again.into_iter().chain([delay]).min(),
@@ -141,7 +141,7 @@ fn prune<'a>(slot: &'a Slot, hash: &str, surges: bool, plan: &mut Plan) -> KeptP
     for replica in slot
         .replicas
         .iter()
-        .filter(|r| !r.terminating && !pods::is_terminal(&r.pod))
+        .filter(|r| !r.terminating && !r.pod.has_ended())
     {
         let has_room = surges || outdated.or(updated).is_none();
         let place = if replica.revision() == hash {
@@ -187,7 +187,7 @@ fn surge(kept: &[KeptPods<'_>], limit: i32, plan: &mut Plan) {
         k.slot
             .replicas
             .iter()
-            .any(|r| !r.terminating && pods::is_terminal(&r.pod))
+            .any(|r| !r.terminating && r.pod.has_ended())
     };
     let is_waiting = |k: &&KeptPods<'_>| {
         k.updated

@@ -5,12 +5,13 @@ use k8s_openapi::api::{
     core::v1::{Node, Pod},
 };
 use serde_json::{Value, json};
+use skiff_objects::{Conditions as _, PodFacts as _};
 use skiff_resources::kinds::daemon_set::TEMPLATE_GENERATION;
 
 use super::placement::target_node;
 use crate::{
     DeleteOptions,
-    machinery::{Object, history, pods},
+    machinery::{Object, history},
     testing::{Cluster, crash::kill_at_every_write},
 };
 
@@ -62,7 +63,7 @@ fn summary(cluster: &Cluster) -> String {
     let all = cluster.api.all::<Pod>();
     let mut pods: Vec<String> = all
         .iter()
-        .map(|p| format!("{}={}", pods::node_name(p), image(p)))
+        .map(|p| format!("{}={}", p.node_name(), image(p)))
         .collect();
     pods.sort_unstable();
     pods.join(" ")
@@ -157,8 +158,8 @@ async fn surge_keeps_every_node_available() {
         active.retain(|pod| !pod.is_terminating());
         let served: HashSet<&str> = active
             .iter()
-            .filter(|p| pods::is_ready(p))
-            .map(pods::node_name)
+            .filter(|p| p.is_ready())
+            .map(|pod| pod.node_name())
             .collect();
         assert!(served.len() == 3 && active.len() <= 4, "{}", summary(&cluster));
         cluster.agents(is_good);

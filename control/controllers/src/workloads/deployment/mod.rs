@@ -104,7 +104,7 @@ impl Controller {
                 .pods
                 .members(deployment.namespace(), uid)
                 .iter()
-                .any(|pod| !pod.summary.is_terminal)
+                .any(|pod| !pod.summary.has_ended)
         };
         let with_pods: HashSet<String> = sets
             .iter()

@@ -5,10 +5,11 @@ use k8s_openapi::api::{
     core::v1::{Event, Pod},
 };
 use serde_json::{Value, json};
+use skiff_objects::Conditions as _;
 
 use super::{revision, rollout};
 use crate::{
-    machinery::{Object, history, pods},
+    machinery::{Object, history},
     testing::{Cluster, cluster::deployment},
 };
 
@@ -178,7 +179,7 @@ async fn a_new_template_rolls_within_bounds_and_an_old_one_rolls_back() {
             .filter(|p| !p.is_terminating())
             .collect();
         assert!(alive.len() <= 5, "{} pods", alive.len());
-        assert!(alive.iter().filter(|p| pods::is_ready(p)).count() >= 3);
+        assert!(alive.iter().filter(|p| p.is_ready()).count() >= 3);
         cluster.agents(|_| true);
     }
     cluster.settle(MINUTE).await;

@@ -10,13 +10,14 @@ use k8s_openapi::{
     },
     apimachinery::pkg::{apis::meta::v1::Time, util::intstr::IntOrString},
 };
+use skiff_objects::Conditions as _;
 use skiff_resources::kinds::pod_disruption_budget::update_condition;
 
 use super::owners::OwnerError;
 use crate::machinery::{
     Object, Severity,
     amounts::{Round, scaled},
-    pods, seconds,
+    seconds,
 };
 
 /// An evicted pod that is not terminating after this time is assumed to stay. Kubernetes: `DeletionTimeout`.
@@ -62,8 +63,7 @@ pub fn plan(observed: &ObservedState<'_>, now: Timestamp) -> serde_json::Result<
             });
         }
     };
-    let is_healthy =
-        |p: &&Arc<Pod>| !p.is_terminating() && !evicted.contains_key(p.name()) && pods::is_ready(p);
+    let is_healthy = |p: &&Arc<Pod>| !p.is_terminating() && !evicted.contains_key(p.name()) && p.is_ready();
     let healthy = i32::try_from(observed.pods.iter().filter(is_healthy).count()).unwrap_or(i32::MAX);
     let allowed = if expected > 0 {
         (healthy - desired).max(0)

@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
+use skiff_objects::{Condition as _, Conditions as _, PodFacts as _};
 
 use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Worker, pods};
 
@@ -49,11 +50,7 @@ impl Controller {
             return Ok(Some(left));
         }
         let mut new = (*pod).clone();
-        let conditions = new
-            .status
-            .iter_mut()
-            .flat_map(|s| s.conditions.iter_mut().flatten());
-        for condition in conditions.filter(|c| c.type_ == CONDITION) {
+        if let Some(condition) = pods::condition_mut(&mut new, CONDITION) {
             condition.status = "False".to_owned();
             condition.reason = None;
             condition.message = None;
@@ -67,17 +64,12 @@ impl Controller {
 /// Returns when the condition becomes stale, unless the disruption is under way or over. A node ends pods
 /// without deleting them.
 fn stale_at(pod: &Pod) -> Option<Timestamp> {
-    let condition = pods::condition(pod, CONDITION).filter(|c| c.status == "True")?;
-    if pod.is_terminating()
-        || pods::is_terminal(pod)
-        || condition.reason.as_deref() == Some("TerminationByKubelet")
+    let condition = pod.condition_if(CONDITION, "True")?;
+    if pod.is_terminating() || pod.has_ended() || condition.reason.as_deref() == Some("TerminationByKubelet")
     {
         return None;
     }
-    let since = condition
-        .last_transition_time
-        .as_ref()
-        .map_or(Timestamp::MIN, |time| time.0);
+    let since = condition.transition_time().unwrap_or(Timestamp::MIN);
     since.checked_add(TIMEOUT).ok()
 }
 
@@ -101,7 +93,7 @@ mod tests {
         cluster.start();
         let status = |name| {
             let pod: Pod = cluster.api.one("default", name).unwrap();
-            pods::condition(&pod, CONDITION).unwrap().status.clone()
+            pod.condition(CONDITION).unwrap().status.clone()
         };
         tokio::time::sleep(Duration::from_secs(119)).await;
         assert_eq!(status("spared"), "True");

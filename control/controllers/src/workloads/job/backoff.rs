@@ -4,9 +4,10 @@ use std::{collections::BTreeSet, time::Duration};
 
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
+use skiff_objects::PodFacts as _;
 
 use super::pod;
-use crate::machinery::{Object, pods, remaining};
+use crate::machinery::{Object, remaining};
 
 const FIRST_DELAY: Duration = Duration::from_secs(10);
 const MAX_DELAY: Duration = Duration::from_mins(10);
@@ -33,7 +34,7 @@ impl Streak {
     pub fn record(&mut self, spec: &JobSpec, pod: &Pod) {
         // The controller removes the finalizer before it deletes a pod; such a pod has not failed.
         let was_removed = pod.is_terminating() && !pod::is_tracked(pod);
-        if pods::phase(pod) == "Succeeded" {
+        if pod.phase() == "Succeeded" {
             self.last_success = self.last_success.max(Some(pod::finish_time(pod)));
         } else if pod::has_failed(spec, pod)
             && !was_removed

@@ -37,6 +37,7 @@ use crate::machinery::{
     self, Client, Error, Key, Object, Outcome, Queue, Severity, Wait, Worker, listen, ownership, selector,
 };
 use plan::{ObservedState, Plan, plan};
+use skiff_objects::PodFacts as _;
 use tracker::Tracker;
 
 /// The `managedBy` value that names this controller.
@@ -296,7 +297,7 @@ fn wait_of(job: &Job, owned: &[Arc<Pod>]) -> Option<Wait> {
             format!("Waiting for the controller {manager}, which managedBy names, to start the Job.");
         return (!is_started).then(|| Wait::new("WaitingForController", message));
     }
-    let unfinished = || owned.iter().filter(|pod| !machinery::pods::is_terminal(pod));
+    let unfinished = || owned.iter().filter(|pod| !pod.has_ended());
     if unfinished().any(|pod| !pod.is_terminating()) {
         return None;
     }

@@ -7,6 +7,7 @@ use k8s_openapi::api::{
     batch::v1::{Job, JobCondition, JobSpec, JobStatus},
     core::v1::Pod,
 };
+use skiff_objects::{Conditions as _, PodFacts as _};
 
 use super::{
     backoff::{self, Streak},
@@ -16,7 +17,7 @@ use super::{
     tally::{Stage, Tally, counter},
 };
 use crate::{
-    machinery::{Object, pods, seconds},
+    machinery::{Object, seconds},
     workloads::replicaset::rank::deletion_victims,
 };
 
@@ -76,7 +77,7 @@ impl ObservedState<'_> {
     }
 
     fn unfinished(&self) -> impl Iterator<Item = &Arc<Pod>> {
-        self.pods.iter().filter(|pod| !pods::is_terminal(pod))
+        self.pods.iter().filter(|pod| !pod.has_ended())
     }
 }
 
@@ -112,7 +113,7 @@ pub fn plan(observed: &ObservedState<'_>, now: Timestamp) -> Plan {
     }
     let active = observed.active().count();
     plan.status.active = counter(active as i64);
-    plan.status.ready = Some(observed.active().filter(|pod| pods::is_ready(pod)).count() as i32);
+    plan.status.ready = Some(observed.active().filter(|pod| pod.is_ready()).count() as i32);
     plan.status.terminating = Some((observed.unfinished().count() - active) as i32);
     plan
 }
@@ -129,7 +130,7 @@ impl Plan {
             && !job.is_terminating()
             && self.delete.is_empty()
             && self.untrack.len() < MAX_WRITES
-            && self.untrack.iter().all(|pod| pods::phase(pod) == "Succeeded")
+            && self.untrack.iter().all(|pod| pod.phase() == "Succeeded")
     }
 
     /// Deletes the active pods of a Job whose outcome is decided, and sets the terminal condition once all
@@ -234,7 +235,7 @@ fn surplus(observed: &ObservedState<'_>, wanted: usize, now: Timestamp) -> Vec<A
     active.sort_by_key(|pod| {
         (
             !pod::is_tracked(pod),
-            !pods::is_ready(pod),
+            !pod.is_ready(),
             pod.metadata.creation_timestamp.clone(),
         )
     });

@@ -5,6 +5,7 @@ use k8s_openapi::api::{
     batch::v1::{Job, JobSpec},
     core::v1::{ContainerStateTerminated, ContainerStatus, EnvVar, EnvVarSource, ObjectFieldSelector, Pod},
 };
+use skiff_objects::{Conditions as _, PodFacts as _};
 
 use crate::machinery::{Object, podcontrol, pods};
 
@@ -107,7 +108,7 @@ fn index_variable() -> EnvVar {
 
 /// Whether the pod has the tracking finalizer.
 pub fn is_tracked(pod: &Pod) -> bool {
-    pod.metadata.finalizers.iter().flatten().any(|f| f == FINALIZER)
+    pod.has_finalizer(FINALIZER)
 }
 
 /// Whether the pod has the tracking finalizer and no controller.
@@ -131,7 +132,7 @@ pub fn waits_for_termination(spec: &JobSpec) -> bool {
 
 /// Whether the Job treats the pod as failed.
 pub fn has_failed(spec: &JobSpec, pod: &Pod) -> bool {
-    match pods::phase(pod) {
+    match pod.phase() {
         "Failed" => true,
         "Succeeded" => false,
         _ => pod.is_terminating() && !waits_for_termination(spec),
@@ -147,11 +148,16 @@ pub fn terminated(container: &ContainerStatus) -> Option<&ContainerStateTerminat
 pub fn finish_time(pod: &Pod) -> Timestamp {
     let metadata = &pod.metadata;
     let ends = pods::container_statuses(pod).filter_map(|c| Some(terminated(c)?.finished_at.as_ref()?.0));
+    let ended = if pod.has_ended() { ends.max() } else { None };
+    let unready = if pod.is_ready() {
+        None
+    } else {
+        pods::readiness_changed_at(pod)
+    };
     let grace = SignedDuration::from_secs(metadata.deletion_grace_period_seconds.unwrap_or_default());
-    ends.max()
-        .filter(|_| pods::is_terminal(pod))
+    ended
         .or_else(|| metadata.deletion_timestamp.as_ref()?.0.checked_sub(grace).ok())
-        .or_else(|| pods::ready_since(pod).filter(|_| !pods::is_ready(pod)))
-        .or_else(|| Some(metadata.creation_timestamp.as_ref()?.0))
+        .or(unready)
+        .or(pod.created_at())
         .unwrap_or_default()
 }

@@ -7,6 +7,7 @@ use k8s_openapi::api::{
     batch::v1::{JobCondition, JobSpec, PodFailurePolicyRule, SuccessPolicyRule},
     core::v1::Pod,
 };
+use skiff_objects::{Conditions as _, PodFacts as _};
 use skiff_resources::kinds::job::Indexes;
 
 use super::{
@@ -71,10 +72,11 @@ fn cause(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
             pod.key()
         ));
     }
-    let pattern = rule.on_pod_conditions.iter().flatten().find(|pattern| {
-        pods::condition(pod, &pattern.type_)
-            .is_some_and(|c| c.status == pattern.status.as_deref().unwrap_or("True"))
-    })?;
+    let pattern = rule
+        .on_pod_conditions
+        .iter()
+        .flatten()
+        .find(|pattern| pod.has_condition(&pattern.type_, pattern.status.as_deref().unwrap_or("True")))?;
     Some(format!("Pod {} has condition {}", pod.key(), pattern.type_))
 }
 
@@ -146,7 +148,7 @@ fn is_past_backoff_limit(observed: &ObservedState<'_>, tally: &Tally) -> bool {
     };
     let pod_spec = observed.spec.template.spec.as_ref();
     let restarts_in_place = pod_spec.is_some_and(|spec| spec.restart_policy.as_deref() == Some("OnFailure"));
-    let running = observed.pods.iter().filter(|pod| !pods::is_terminal(pod));
+    let running = observed.pods.iter().filter(|pod| !pod.has_ended());
     let restarts = running
         .flat_map(|pod| pods::container_statuses(pod))
         .map(|c| i64::from(c.restart_count));

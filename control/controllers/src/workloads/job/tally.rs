@@ -9,6 +9,7 @@ use k8s_openapi::api::{
     batch::v1::{JobStatus, UncountedTerminatedPods},
     core::v1::Pod,
 };
+use skiff_objects::PodFacts as _;
 use skiff_resources::kinds::job::Indexes;
 
 use super::{
@@ -16,7 +17,7 @@ use super::{
     pod::{self, Attempt},
     policy::{self, Action},
 };
-use crate::machinery::{Object, pods};
+use crate::machinery::Object;
 
 /// The results so far: those in the status and those that only the pods show yet.
 pub struct Tally {
@@ -80,7 +81,7 @@ impl Tally {
             .filter(|pod| !listed.contains(pod.uid()) && observed.counts(pod))
         {
             let attempt = observed.attempt(pod);
-            if pods::phase(pod) == "Succeeded" {
+            if pod.phase() == "Succeeded" {
                 tally.succeeded += 1;
                 if let Some(attempt) = attempt.filter(|a| !tally.failed_indexes.contains(a.index)) {
                     tally.completed_indexes.insert(attempt.index);
@@ -167,7 +168,7 @@ impl Tally {
             if untrack.len() >= MAX_WRITES {
                 break;
             }
-            let has_succeeded = pods::phase(pod) == "Succeeded";
+            let has_succeeded = pod.phase() == "Succeeded";
             let has_failed = pod::has_failed(spec, pod);
             if stage == Stage::Running && !has_succeeded && (!has_failed || held.contains(pod.uid())) {
                 continue;

@@ -5,6 +5,7 @@ use k8s_openapi::api::{
     core::v1::Pod,
 };
 use serde_json::{Value, json};
+use skiff_objects::PodFacts as _;
 
 use super::{
     conditions, pod,
@@ -13,7 +14,7 @@ use super::{
 };
 use crate::{
     DeleteOptions,
-    machinery::{Key, Object, cache::Cache, pods},
+    machinery::{Key, Object, cache::Cache},
     testing::Cluster,
 };
 
@@ -40,7 +41,7 @@ async fn wait(cluster: &Cluster, seconds: u32) {
         tokio::time::sleep(Duration::from_millis(800)).await;
         cluster.beat("n1");
         for pod in cluster.api.all::<Pod>().iter().filter(|pod| pod.is_terminating()) {
-            if !pods::is_terminal(pod) {
+            if !pod.has_ended() {
                 exit(cluster, pod, 137);
             }
             delete(cluster, pod, 0);
@@ -82,7 +83,7 @@ fn exit(cluster: &Cluster, pod: &Pod, code: i32) {
 
 fn active(cluster: &Cluster) -> Vec<Pod> {
     let mut all = cluster.api.all::<Pod>();
-    all.retain(|pod| !pods::is_terminal(pod) && !pod.is_terminating());
+    all.retain(|pod| !pod.has_ended() && !pod.is_terminating());
     all
 }
 
@@ -355,12 +356,7 @@ async fn assert_exact(
         let mut code = |pod: &Pod| code(pod, exits).inspect(|_| exits += 1);
         run(&cluster, &mut code).await;
         let survived = !cluster.api.is_dead();
-        for pod in cluster
-            .api
-            .all::<Pod>()
-            .iter()
-            .filter(|pod| pods::is_terminal(pod))
-        {
+        for pod in cluster.api.all::<Pod>().iter().filter(|pod| pod.has_ended()) {
             delete(&cluster, pod, 0);
         }
         cluster.restart().await;

@@ -18,6 +18,7 @@ use k8s_openapi::{
     },
 };
 use parking_lot::Mutex;
+use skiff_objects::PodFacts as _;
 use tokio::time::Instant;
 
 use super::{backoff::Streak, pod};
@@ -70,7 +71,7 @@ impl Tracker {
                 let pod = cache.get(&job.namespace, name);
                 let pod = pod.filter(|pod| job_of(pod).as_ref() == Some(job));
                 found.extend(pod.clone());
-                pod.is_some_and(|pod| pod::is_tracked(&pod) || !pods::is_terminal(&pod))
+                pod.is_some_and(|pod| pod::is_tracked(&pod) || !pod.has_ended())
             });
         }
         found

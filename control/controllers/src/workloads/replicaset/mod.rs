@@ -16,11 +16,12 @@ use k8s_openapi::api::{
 use crate::machinery::{
     self, Cached, Client, Key, Object, Outcome, Queue, Worker,
     cache::Member,
-    listen, ownership, podcontrol, pods,
+    listen, ownership, podcontrol,
     selector::{self, Labels},
 };
 use crate::network::sleep::writers;
 use plan::{ObservedState, Plan, plan};
+use skiff_objects::PodFacts as _;
 
 /// A kind that keeps a number of identical pods.
 pub trait Replicated: Cached {
@@ -84,7 +85,7 @@ impl<T: Replicated> Replicator<T> {
         let mut candidates = caches
             .pods
             .orphans(set.namespace(), |labels| owner.selects(labels));
-        candidates.retain(|pod| !pods::is_terminal(pod));
+        candidates.retain(|pod| !pod.has_ended());
         let mut members = caches.pods.members(set.namespace(), set.uid());
         let strays = members.iter().filter(|member| !owner.selects(&member.labels));
         candidates.extend(strays.filter_map(|member| caches.pods.get_key(&member.key)));
@@ -95,7 +96,7 @@ impl<T: Replicated> Replicator<T> {
             members.retain(|member| owner.selects(&member.labels));
         }
         let refused = members.iter().filter_map(|member| member.summary.refused).max();
-        members.retain(|member| !member.summary.is_terminal);
+        members.retain(|member| !member.summary.has_ended);
         let (terminating, active): (Vec<_>, Vec<_>) =
             members.into_iter().partition(|member| member.is_deleting);
         let namespace = caches.namespaces.get("", set.namespace());

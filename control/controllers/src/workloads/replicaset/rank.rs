@@ -4,8 +4,9 @@ use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use skiff_objects::{Conditions as _, PodFacts as _};
 
-use crate::machinery::{Object, pods};
+use crate::machinery::Object;
 
 /// Annotation: the higher, the later a pod is deleted.
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
@@ -22,27 +23,22 @@ pub fn deletion_victims(
 ) -> Vec<Arc<Pod>> {
     if count < from.len() {
         let mut on_node: HashMap<&str, usize> = HashMap::new();
-        for pod in related.iter().filter(|p| !pods::is_terminal(p)) {
-            *on_node.entry(pods::node_name(pod)).or_default() += 1;
+        for pod in related.iter().filter(|p| !p.has_ended()) {
+            *on_node.entry(pod.node_name()).or_default() += 1;
         }
         from.sort_by_cached_key(|pod| {
-            let ready = pods::is_ready(pod);
-            let rank = on_node.get(pods::node_name(pod)).copied().unwrap_or_default();
+            let rank = on_node.get(pod.node_name()).copied().unwrap_or_default();
             (
                 (
-                    !pods::node_name(pod).is_empty(),
+                    !pod.node_name().is_empty(),
                     phase_order(pod),
-                    ready,
+                    pod.is_ready(),
                     cost(pod),
                     Reverse(rank),
                 ),
-                if ready {
-                    magnitude(pods::ready_since(pod), now)
-                } else {
-                    None
-                },
+                magnitude(pod.ready_since(), now),
                 Reverse(restarts(pod)),
-                magnitude(pod.metadata.creation_timestamp.as_ref().map(|t| t.0), now),
+                magnitude(pod.created_at(), now),
                 pod.uid().to_owned(),
             )
         });
@@ -52,7 +48,7 @@ pub fn deletion_victims(
 }
 
 fn phase_order(pod: &Pod) -> u8 {
-    match pods::phase(pod) {
+    match pod.phase() {
         "Running" => 2,
         "Unknown" => 1,
         _ => 0,

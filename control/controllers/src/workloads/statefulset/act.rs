@@ -9,11 +9,12 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::OwnerReference,
 };
+use skiff_objects::PodFacts as _;
 
 use super::{claims, identity};
 use crate::{
     DeleteOptions,
-    machinery::{Client, Error, Object, Severity, podcontrol::api_message, pods, replica::Replica},
+    machinery::{Client, Error, Object, Severity, podcontrol::api_message, replica::Replica},
     network::sleep,
     storage::volume::matching::is_controlled_by,
 };
@@ -66,7 +67,7 @@ impl Writer<'_> {
             if *terminating {
                 continue;
             }
-            if pods::phase(pod) == "Pending" {
+            if pod.phase() == "Pending" {
                 self.create_missing_claims(pod.name()).await?;
             }
             if !identity::has_labels(pod, *ordinal) {

@@ -7,6 +7,7 @@ use k8s_openapi::api::{
     apps::v1::{RollingUpdateStatefulSetStrategy, StatefulSet, StatefulSetStatus},
     core::v1::Pod,
 };
+use skiff_objects::PodFacts as _;
 
 use super::identity;
 use crate::machinery::{
@@ -106,7 +107,7 @@ fn scale_up(observed: &ObservedState<'_>, now: Timestamp, plan: &mut Plan) -> Co
     for ordinal in identity::ordinals(observed.set) {
         match observed.replicas.get(&ordinal) {
             Some(replica) if replica.available => continue,
-            Some(replica) if !replica.terminating && pods::is_terminal(&replica.pod) => {
+            Some(replica) if !replica.terminating && replica.pod.has_ended() => {
                 match rejection_delay(&replica.pod, now) {
                     Some(delay) => plan.again = plan.again.into_iter().chain([delay]).min(),
                     None => plan.delete.push(replica.pod.clone()),
@@ -174,7 +175,7 @@ fn roll(observed: &ObservedState<'_>, plan: &mut Plan) {
             break;
         }
         let replica = observed.replicas.get(&ordinal);
-        match replica.filter(|r| !r.terminating && !pods::is_terminal(&r.pod)) {
+        match replica.filter(|r| !r.terminating && !r.pod.has_ended()) {
             Some(replica) if replica.revision() == observed.update => {
                 in_progress += i32::from(!replica.available)
             }

@@ -5,11 +5,12 @@ use k8s_openapi::api::{
     core::v1::{PersistentVolumeClaim, Pod},
 };
 use serde_json::{Value, json};
+use skiff_objects::Conditions as _;
 
 use super::identity;
 use crate::{
     DeleteOptions,
-    machinery::{Object, pods},
+    machinery::Object,
     testing::{Cluster, crash::kill_at_every_write},
 };
 
@@ -182,8 +183,7 @@ async fn a_pod_is_replaced_only_once_it_is_gone() {
     assert_eq!(summary(&cluster), "db-0=v1 db-1=v1 db-2=v1");
     cluster
         .until("a new pod", LIMIT, |api| {
-            api.one::<Pod>("default", "db-1")
-                .is_some_and(|p| pods::is_ready(&p))
+            api.one::<Pod>("default", "db-1").is_some_and(|p| p.is_ready())
         })
         .await;
     assert_ne!(uid(), second);
