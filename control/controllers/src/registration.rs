@@ -1,8 +1,9 @@
 //! The list of all controllers.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use futures::{FutureExt as _, future::BoxFuture};
+use k8s_openapi::api::{apps::v1::ReplicaSet, core::v1::ReplicationController};
 
 use crate::{
     Config,
@@ -13,8 +14,7 @@ use crate::{
     scheduler, simulated_node,
     storage::{attach, localvolume, placement, snapshot, volume},
     workloads::{
-        autoscaler, cronjob, daemonset, deployment, disruption, job, jobttl, replicaset,
-        replicationcontroller, statefulset,
+        autoscaler, cronjob, daemonset, deployment, disruption, job, jobttl, replicaset, statefulset,
     },
 };
 
@@ -61,53 +61,52 @@ impl ControllerList<'_> {
 pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config, graph: &Arc<garbage::Graph>) -> ControllerList<'a> {
     let mut list = ControllerList { client, metrics: config.metrics.clone(), controllers: Vec::new() };
     list.add("crd-naming", "crd-controller", crd::naming::Controller::new);
-    list.add("crd-cleanup", "crd-controller", crd::cleanup::Controller::new);
+    list.add("crd-cleanup", "crd-controller", crd::cleanup::controller);
     list.add("ipaddress", "service-cidrs-controller", ipaddress::Controller::new);
     list.add("expiry", "generic-garbage-collector", expiry::Controller::new);
-    list.add("flowschema", "flowschema-controller", flowschema::Controller::new);
+    list.add("flowschema", "flowschema-controller", flowschema::controller);
     if config.scope == Scope::ApiServer {
         return list;
     }
     list.add("garbage", "generic-garbage-collector", |client| garbage::Controller::new(client, graph.clone()));
-    list.add("namespace", "namespace-controller", |client| namespace::Controller::new(client, graph));
+    list.add("namespace", "namespace-controller", |client| namespace::controller(client, graph));
     list.add("pvc-protection", "pvc-protection-controller", volume::claimprotection::Controller::new);
     list.add("vac-protection", "volumeattributesclass-protection-controller", volume::attributesprotection::Controller::new);
     list.add("pv-protection", "pv-protection-controller", volume::volumeprotection::Controller::new);
     if config.scope == Scope::Deletion {
         return list;
     }
-    let node_settings = node::Settings { pod_cidr: config.pod_cidr.clone(), node_cidr_mask_size: config.node_cidr_mask_size, grace: Duration::from_secs(config.node_grace_seconds) };
-    list.add("deployment", "deployment-controller", deployment::Controller::new);
-    list.add("replicaset", "replicaset-controller", replicaset::Controller::new);
+    list.add("deployment", "deployment-controller", deployment::controller);
+    list.add("replicaset", "replicaset-controller", replicaset::controller::<ReplicaSet>);
     list.add("cronjob", "cronjob-controller", cronjob::Controller::new);
     list.add("daemonset", "daemon-set-controller", daemonset::Controller::new);
     list.add("job", "job-controller", job::Controller::new);
-    list.add("ttl-after-finished", "ttl-after-finished-controller", jobttl::Controller::new);
+    list.add("ttl-after-finished", "ttl-after-finished-controller", jobttl::controller);
     list.add("local-volume", "local-volume-provisioner", localvolume::Controller::new);
     list.add("volume-placement", "volume-placement-controller", |client| placement::Controller::new(client, config.metrics.clone()));
     list.add("volume-snapshot", "volume-snapshot-controller", snapshot::Controller::new);
     list.add("resourcequota", "resourcequota-controller", |client| resourcequota::Controller::new(client, graph));
-    list.add("statefulset", "statefulset-controller", statefulset::Controller::new);
-    list.add("replicationcontroller", "replication-controller", replicationcontroller::Controller::new);
+    list.add("statefulset", "statefulset-controller", statefulset::controller);
+    list.add("replicationcontroller", "replication-controller", replicaset::controller::<ReplicationController>);
     list.add("persistentvolume-binder", "persistent-volume-binder", volume::binder::Controller::new);
     list.add("attachdetach", "attachdetach-controller", attach::Controller::new);
     list.add("ephemeral-volume", "ephemeral-volume-controller", volume::ephemeral::Controller::new);
     list.add("endpointslice", "endpointslice-controller", endpointslice::Controller::new);
     list.add("endpoints", "endpoint-controller", endpointslice::mirror::Controller::new);
-    list.add("endpointslicemirroring", "endpointslicemirroring-controller", endpointslice::manual::Controller::new);
+    list.add("endpointslicemirroring", "endpointslicemirroring-controller", endpointslice::manual::controller);
     list.add("servicecidr", "service-cidrs-controller", |client| servicecidr::Controller::new(client, &config.pod_cidr, config.load_balancer_pool.as_ref()));
     list.add("sleep", "sleep-controller", sleep::Controller::new);
-    list.add("storage-version-migration", "storage-version-migrator-controller", migration::Controller::new);
-    list.add("policy-status", "validatingadmissionpolicy-status-controller", policystatus::Controller::new);
-    list.add("serviceaccount", "service-account-controller", serviceaccount::Controller::new);
+    list.add("storage-version-migration", "storage-version-migrator-controller", migration::controller);
+    list.add("policy-status", "validatingadmissionpolicy-status-controller", policystatus::controller);
+    list.add("serviceaccount", "service-account-controller", serviceaccount::controller);
     list.add("accounttoken", "service-account-controller", |client| accounttoken::Controller::new(client, config.root_ca.clone()));
     list.add("rootca", "root-ca-cert-publisher", |client| rootca::Controller::new(client, config.root_ca.clone()));
-    list.add("csrsigning", "certificate-controller", |client| certificate::signing::Controller::new(client, config.certificate_authority.clone()));
-    list.add("csrcleaner", "certificate-controller", certificate::cleaner::Controller::new);
-    list.add("podcertificaterequest-cleaner", "podcertificaterequestcleaner", certificate::pod_cleaner::Controller::new);
-    list.add("node", "node-controller", |client| node::Controller::new(client, node_settings));
+    list.add("csrsigning", "certificate-controller", |client| certificate::signing::controller(client, config.certificate_authority.clone()));
+    list.add("csrcleaner", "certificate-controller", certificate::cleaner::controller);
+    list.add("podcertificaterequest-cleaner", "podcertificaterequestcleaner", certificate::pod_cleaner::controller);
+    list.add("node", "node-controller", |client| node::Controller::new(client, config));
     list.add("eviction", "node-controller", eviction::Controller::new);
-    list.add("disruption", "disruption-controller", disruption::Controller::new);
+    list.add("disruption", "disruption-controller", disruption::controller);
     list.add("stale-disruption", "disruption-controller", disruption::stale::Controller::new);
     list.add("gateway", "gateway-controller", |client| gateway::Controller::new(client, config));
     list.add("loadbalancer", "service-controller", |client| loadbalancer::Controller::new(client, config));

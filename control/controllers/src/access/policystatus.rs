@@ -14,7 +14,7 @@ use skiff_schema::openapi;
 use crate::{
     lifecycle::crd::Definition,
     machinery::{
-        self, Client, Error, Key, Object, Outcome, Queue, Worker, client::api_error, listen, resource_of,
+        Client, Context, Error, Object, ObjectController, Outcome, client::api_error, listen, resource_of,
     },
 };
 
@@ -23,20 +23,6 @@ const MAX_KINDS: usize = 10;
 /// The most combinations of a group, a version and a resource that are looked up for one policy.
 const MAX_NAMES: usize = 1000;
 
-pub struct Controller {
-    client: Client,
-    queue: Arc<Queue<Key>>,
-}
-
-impl machinery::Controller for Controller {
-    async fn run(&self, worker: &Worker) {
-        let all = || self.client.caches.validating_policies.keys();
-        worker
-            .process(&self.queue, 1, all, |key| self.reconcile(key))
-            .await;
-    }
-}
-
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Kind {
     group: String,
@@ -44,106 +30,96 @@ struct Kind {
     name: String,
 }
 
-impl Controller {
-    pub fn new(client: Client) -> Self {
-        let queue = Arc::default();
-        listen::own_keys::<ValidatingAdmissionPolicy>(&client.caches, &queue);
-        Self { client, queue }
-    }
+pub fn controller(client: Client) -> ObjectController<ValidatingAdmissionPolicy> {
+    let queue = listen::queue::<ValidatingAdmissionPolicy>(&client.caches);
+    ObjectController::new(client, queue, 1, reconcile)
+}
 
-    async fn reconcile(&self, key: Key) -> Outcome {
-        let Some(policy) = self.client.caches.validating_policies.get_key(&key) else {
-            return Ok(None);
-        };
-        let is_checked = policy
-            .status
-            .as_ref()
-            .is_some_and(|status| status.type_checking.is_some());
-        let Some(spec) = policy.spec.as_ref().filter(|_| !is_checked) else {
-            return Ok(None);
-        };
-        let params = match params_kind(spec) {
-            Some(kind) => self.schema(&kind).await?,
-            None => Value::Null,
-        };
-        let mut objects = Vec::new();
-        for kind in self.kinds(spec) {
-            let schema = self.schema(&kind).await?;
-            objects.push((kind, schema));
-        }
-        let warnings = warnings(spec, &objects, &params).await;
-        let mut new = (*policy).clone();
-        new.status.get_or_insert_default().type_checking = Some(TypeChecking {
-            expression_warnings: Some(warnings).filter(|warnings| !warnings.is_empty()),
-        });
-        self.client.patch_if_exists(&*policy, &new, "status").await?;
-        Ok(None)
+async fn reconcile(context: Arc<Context>, policy: Arc<ValidatingAdmissionPolicy>) -> Outcome {
+    let client = &context.client;
+    if policy.status.iter().any(|status| status.type_checking.is_some()) {
+        return Ok(None);
     }
+    let Some(spec) = &policy.spec else {
+        return Ok(None);
+    };
+    let params = match params_kind(spec) {
+        Some(kind) => schema(client, &kind).await?,
+        None => Value::Null,
+    };
+    let mut objects = Vec::new();
+    for kind in kinds(client, spec) {
+        let schema = schema(client, &kind).await?;
+        objects.push((kind, schema));
+    }
+    let warnings = warnings(spec, &objects, &params).await;
+    let mut new = (*policy).clone();
+    new.status.get_or_insert_default().type_checking = Some(TypeChecking {
+        expression_warnings: Some(warnings).filter(|warnings| !warnings.is_empty()),
+    });
+    client.patch_if_exists(&*policy, &new, "status").await?;
+    Ok(None)
+}
 
-    /// Returns the first kinds that the policy's rules name. A wildcard or a subresource names none.
-    fn kinds(&self, spec: &ValidatingAdmissionPolicySpec) -> Vec<Kind> {
-        let rules = spec
-            .match_constraints
-            .iter()
-            .flat_map(|matched| matched.resource_rules.iter().flatten());
-        let named = rules.flat_map(|rule| {
-            let [groups, versions, plurals] =
-                [&rule.api_groups, &rule.api_versions, &rule.resources].map(|names| names.iter().flatten());
-            groups.flat_map(move |group| {
-                let plurals = plurals.clone();
-                versions
-                    .clone()
-                    .flat_map(move |version| plurals.clone().map(move |plural| (group, version, plural)))
-            })
-        });
-        let known = named.take(MAX_NAMES).filter_map(|(group, version, plural)| {
-            let name = match skiff_resources::find(group, version, plural) {
-                Some(resource) => resource.kind.to_string(),
-                None => {
-                    let definition = self
-                        .client
-                        .caches
-                        .definitions
-                        .get("", &format!("{plural}.{group}"))?;
-                    definition.spec.names.kind.clone()
-                }
-            };
-            Some(Kind {
-                group: group.clone(),
-                version: version.clone(),
-                name,
-            })
-        });
-        let mut kinds = Vec::from_iter(known.take(MAX_KINDS));
-        kinds.sort();
-        kinds.dedup();
-        kinds
-    }
-
-    /// Returns the schema of a kind, or null if there is no such kind.
-    async fn schema(&self, kind: &Kind) -> Result<Value, Error> {
-        let api_version = format!("{}/{}", kind.group, kind.version);
-        if let Some(schema) = openapi::inline_schema(api_version.trim_start_matches('/'), &kind.name) {
-            return Ok(schema);
-        }
-        let definitions = self.client.caches.definitions.all();
-        let mut definitions = definitions.iter();
-        let Some(definition) =
-            definitions.find(|one| one.spec.group == kind.group && one.spec.names.kind == kind.name)
-        else {
-            return Ok(Value::Null);
+/// Returns the first kinds that the policy's rules name. A wildcard or a subresource names none.
+fn kinds(client: &Client, spec: &ValidatingAdmissionPolicySpec) -> Vec<Kind> {
+    let rules = spec
+        .match_constraints
+        .iter()
+        .flat_map(|matched| matched.resource_rules.iter().flatten());
+    let named = rules.flat_map(|rule| {
+        let [groups, versions, plurals] =
+            [&rule.api_groups, &rule.api_versions, &rule.resources].map(|names| names.iter().flatten());
+        groups.flat_map(move |group| {
+            let plurals = plurals.clone();
+            versions
+                .clone()
+                .flat_map(move |version| plurals.clone().map(move |plural| (group, version, plural)))
+        })
+    });
+    let known = named.take(MAX_NAMES).filter_map(|(group, version, plural)| {
+        let name = match skiff_resources::find(group, version, plural) {
+            Some(resource) => resource.kind.to_string(),
+            None => {
+                let definition = client.caches.definitions.get("", &format!("{plural}.{group}"))?;
+                definition.spec.names.kind.clone()
+            }
         };
-        // The cache has no schemas.
-        let resource = resource_of::<Definition>();
-        let whole = self.client.api.get(resource, "", definition.name()).await;
-        let whole = whole.map_err(api_error("get", resource, "", definition.name()))?;
-        let version = list(&whole, "spec.versions")
-            .iter()
-            .find(|version| version["name"] == kind.version);
-        Ok(version.map_or(Value::Null, |version| {
-            openapi::with_object_fields(version["schema"]["openAPIV3Schema"].clone())
-        }))
+        Some(Kind {
+            group: group.clone(),
+            version: version.clone(),
+            name,
+        })
+    });
+    let mut kinds = Vec::from_iter(known.take(MAX_KINDS));
+    kinds.sort();
+    kinds.dedup();
+    kinds
+}
+
+/// Returns the schema of a kind, or null if there is no such kind.
+async fn schema(client: &Client, kind: &Kind) -> Result<Value, Error> {
+    let api_version = format!("{}/{}", kind.group, kind.version);
+    if let Some(schema) = openapi::inline_schema(api_version.trim_start_matches('/'), &kind.name) {
+        return Ok(schema);
     }
+    let definitions = client.caches.definitions.all();
+    let mut definitions = definitions.iter();
+    let Some(definition) =
+        definitions.find(|one| one.spec.group == kind.group && one.spec.names.kind == kind.name)
+    else {
+        return Ok(Value::Null);
+    };
+    // The cache has no schemas.
+    let resource = resource_of::<Definition>();
+    let whole = client.api.get(resource, "", definition.name()).await;
+    let whole = whole.map_err(api_error("get", resource, "", definition.name()))?;
+    let version = list(&whole, "spec.versions")
+        .iter()
+        .find(|version| version["name"] == kind.version);
+    Ok(version.map_or(Value::Null, |version| {
+        openapi::with_object_fields(version["schema"]["openAPIV3Schema"].clone())
+    }))
 }
 
 fn params_kind(spec: &ValidatingAdmissionPolicySpec) -> Option<Kind> {

@@ -19,14 +19,11 @@ pub fn own_keys<T: Cached>(caches: &Caches, queue: &Arc<Queue<Key>>) {
     });
 }
 
-/// Queues the key of each namespace that is created or changes.
-pub fn namespaces(caches: &Caches, queue: &Arc<Queue<Key>>) {
-    let queue = queue.clone();
-    caches.namespaces.listen(move |_, new| {
-        if let Some(object) = new {
-            queue.add(object.key());
-        }
-    });
+/// Returns a new queue with the listener of [`own_keys`].
+pub fn queue<T: Cached>(caches: &Caches) -> Arc<Queue<Key>> {
+    let queue = Arc::default();
+    own_keys::<T>(caches, &queue);
+    queue
 }
 
 /// Queues the controlling parent of each child that changes or is deleted. For a child without a controller,
@@ -66,8 +63,7 @@ pub fn keys_of_selecting_parents<P: Cached, C: Cached>(
 /// Returns the queue of a StatefulSet's or DaemonSet's controller, which gets the key of each set that
 /// changes, or whose pods or revisions do.
 pub fn revisioned<T: Revisioned>(caches: &Arc<Caches>) -> Arc<Queue<Key>> {
-    let queue = Arc::default();
-    own_keys::<T>(caches, &queue);
+    let queue = queue::<T>(caches);
     keys_of_parents::<T, Pod>(caches, &queue, T::selector);
     keys_of_parents::<T, ControllerRevision>(caches, &queue, T::selector);
     queue

@@ -10,50 +10,33 @@ use skiff_resources::kinds::certificate_signing_request::expiry;
 use super::{condition, issued};
 use crate::{
     DeleteOptions,
-    machinery::{self, Client, Key, Object as _, Outcome, Queue, Wait, Worker, listen, remaining},
+    machinery::{Client, Context, Object as _, ObjectController, Outcome, Wait, listen, remaining},
 };
 
 const FINISHED_SECONDS: i64 = 3600;
 const PENDING_SECONDS: i64 = 24 * 3600;
 
-pub struct Controller {
-    client: Client,
-    queue: Arc<Queue<Key>>,
+pub fn controller(client: Client) -> ObjectController<CertificateSigningRequest> {
+    let queue = listen::queue::<CertificateSigningRequest>(&client.caches);
+    ObjectController::new(client, queue, 1, reconcile)
 }
 
-impl machinery::Controller for Controller {
-    async fn run(&self, worker: &Worker) {
-        let all = || self.client.caches.certificate_requests.keys();
-        worker
-            .process(&self.queue, 1, all, |key| self.reconcile(key))
-            .await;
+async fn reconcile(context: Arc<Context>, csr: Arc<CertificateSigningRequest>) -> Outcome {
+    let Context { client, queue } = &*context;
+    if client.caches.certificate_requests.is_deleting(&csr) {
+        return Ok(None);
     }
-}
-
-impl Controller {
-    pub fn new(client: Client) -> Self {
-        let queue = Arc::new(Queue::default());
-        listen::own_keys::<CertificateSigningRequest>(&client.caches, &queue);
-        Self { client, queue }
-    }
-
-    async fn reconcile(&self, key: Key) -> Outcome {
-        let requests = &self.client.caches.certificate_requests;
-        let Some(csr) = requests.get_key(&key).filter(|csr| !requests.is_deleting(csr)) else {
-            return Ok(None);
+    client.note_wait(queue, &csr.key(), &*csr, wait_of(&csr));
+    let left = time_left(&csr, client.now());
+    if left.is_none() {
+        let options = DeleteOptions {
+            // The precondition protects a request that has just been approved.
+            resource_version: csr.metadata.resource_version.clone(),
+            ..DeleteOptions::default()
         };
-        self.client.note_wait(&self.queue, &key, &*csr, wait_of(&csr));
-        let left = time_left(&csr, self.client.now());
-        if left.is_none() {
-            let options = DeleteOptions {
-                // The precondition protects a request that has just been approved.
-                resource_version: csr.metadata.resource_version.clone(),
-                ..DeleteOptions::default()
-            };
-            self.client.delete(&*csr, options).await?;
-        }
-        Ok(left)
+        client.delete(&*csr, options).await?;
     }
+    Ok(left)
 }
 
 /// Returns what a request without an outcome waits for. People and other programs decide, at their own pace.

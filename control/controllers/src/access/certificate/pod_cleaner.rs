@@ -6,45 +6,25 @@ use k8s_openapi::api::certificates::v1::PodCertificateRequest;
 
 use crate::{
     DeleteOptions,
-    machinery::{self, Client, Key, Outcome, Queue, Worker, listen, remaining},
+    machinery::{Client, Context, ObjectController, Outcome, listen, remaining},
 };
 
 const LIFETIME_SECONDS: i64 = 30 * 60;
 
-pub struct Controller {
-    client: Client,
-    queue: Arc<Queue<Key>>,
+pub fn controller(client: Client) -> ObjectController<PodCertificateRequest> {
+    let queue = listen::queue::<PodCertificateRequest>(&client.caches);
+    ObjectController::new(client, queue, 4, reconcile)
 }
 
-impl machinery::Controller for Controller {
-    async fn run(&self, worker: &Worker) {
-        let all = || self.client.caches.pod_certificate_requests.keys();
-        worker
-            .process(&self.queue, 4, all, |key| self.reconcile(key))
-            .await;
+async fn reconcile(context: Arc<Context>, request: Arc<PodCertificateRequest>) -> Outcome {
+    let client = &context.client;
+    if client.caches.pod_certificate_requests.is_deleting(&request) {
+        return Ok(None);
     }
-}
-
-impl Controller {
-    pub fn new(client: Client) -> Self {
-        let queue = Arc::new(Queue::default());
-        listen::own_keys::<PodCertificateRequest>(&client.caches, &queue);
-        Self { client, queue }
+    let now = client.now();
+    let left = remaining(request.created_at().unwrap_or(now), LIFETIME_SECONDS, now);
+    if left.is_none() {
+        client.delete(&*request, DeleteOptions::default()).await?;
     }
-
-    async fn reconcile(&self, key: Key) -> Outcome {
-        let requests = &self.client.caches.pod_certificate_requests;
-        let Some(request) = requests
-            .get_key(&key)
-            .filter(|request| !requests.is_deleting(request))
-        else {
-            return Ok(None);
-        };
-        let now = self.client.now();
-        let left = remaining(request.created_at().unwrap_or(now), LIFETIME_SECONDS, now);
-        if left.is_none() {
-            self.client.delete(&*request, DeleteOptions::default()).await?;
-        }
-        Ok(left)
-    }
+    Ok(left)
 }

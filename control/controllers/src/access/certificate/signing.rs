@@ -14,69 +14,51 @@ use super::{
     CertificateAuthority, condition, issued,
     policy::{Signer, SigningError},
 };
-use crate::machinery::{self, Client, Key, Outcome, Queue, Worker, listen};
+use crate::machinery::{Client, Context, ObjectController, Outcome, listen};
 
 /// The default and longest lifetime, as `--cluster-signing-duration` in Kubernetes.
 const MAX_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
-pub struct Controller {
+pub fn controller(
     client: Client,
-    queue: Arc<Queue<Key>>,
     authority: Option<Arc<dyn CertificateAuthority>>,
+) -> ObjectController<CertificateSigningRequest> {
+    let queue = listen::queue::<CertificateSigningRequest>(&client.caches);
+    ObjectController::new(client, queue, 2, move |context, csr| {
+        reconcile(context, csr, authority.clone())
+    })
 }
 
-impl machinery::Controller for Controller {
-    async fn run(&self, worker: &Worker) {
-        let all = || self.client.caches.certificate_requests.keys();
-        worker
-            .process(&self.queue, 2, all, |key| self.reconcile(key))
-            .await;
+async fn reconcile(
+    context: Arc<Context>,
+    csr: Arc<CertificateSigningRequest>,
+    authority: Option<Arc<dyn CertificateAuthority>>,
+) -> Outcome {
+    let client = &context.client;
+    if !is_due(&csr) {
+        return Ok(None);
     }
-}
-
-impl Controller {
-    pub fn new(client: Client, authority: Option<Arc<dyn CertificateAuthority>>) -> Self {
-        let queue = Arc::new(Queue::default());
-        listen::own_keys::<CertificateSigningRequest>(&client.caches, &queue);
-        Self {
-            client,
-            queue,
-            authority,
+    let (Some(signer), Some(authority)) = (Signer::named(&csr.spec.signer_name), &authority) else {
+        return Ok(None);
+    };
+    let mut new = CertificateSigningRequest::clone(&csr);
+    let status = new.status.get_or_insert_default();
+    match sign(&**authority, signer, &csr.spec) {
+        Ok(chain) => status.certificate = Some(ByteString(chain.into_bytes())),
+        Err(error) => {
+            let conditions = status.conditions.get_or_insert_default();
+            conditions.push(CertificateSigningRequestCondition {
+                type_: "Failed".into(),
+                status: "True".into(),
+                reason: Some("SignerValidationFailure".into()),
+                message: Some(error.to_string()),
+                last_update_time: Some(client.time()),
+                last_transition_time: Some(client.time()),
+            })
         }
     }
-
-    async fn reconcile(&self, key: Key) -> Outcome {
-        let Some(csr) = self
-            .client
-            .caches
-            .certificate_requests
-            .get_key(&key)
-            .filter(|csr| is_due(csr))
-        else {
-            return Ok(None);
-        };
-        let (Some(signer), Some(authority)) = (Signer::named(&csr.spec.signer_name), &self.authority) else {
-            return Ok(None);
-        };
-        let mut new = CertificateSigningRequest::clone(&csr);
-        let status = new.status.get_or_insert_default();
-        match sign(&**authority, signer, &csr.spec) {
-            Ok(chain) => status.certificate = Some(ByteString(chain.into_bytes())),
-            Err(error) => {
-                let conditions = status.conditions.get_or_insert_default();
-                conditions.push(CertificateSigningRequestCondition {
-                    type_: "Failed".into(),
-                    status: "True".into(),
-                    reason: Some("SignerValidationFailure".into()),
-                    message: Some(error.to_string()),
-                    last_update_time: Some(self.client.time()),
-                    last_transition_time: Some(self.client.time()),
-                })
-            }
-        }
-        self.client.patch(&*csr, &new, "status").await?;
-        Ok(None)
-    }
+    client.patch(&*csr, &new, "status").await?;
+    Ok(None)
 }
 
 fn is_due(csr: &CertificateSigningRequest) -> bool {

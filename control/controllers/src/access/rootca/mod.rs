@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use k8s_openapi::{api::core::v1::ConfigMap, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use k8s_openapi::{
+    api::core::v1::{ConfigMap, Namespace},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
 use tokio::sync::watch;
 
 use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Worker, listen};
@@ -38,8 +41,7 @@ impl machinery::Controller for Controller {
 
 impl Controller {
     pub fn new(client: Client, ca: watch::Receiver<String>) -> Self {
-        let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
-        listen::namespaces(&client.caches, &queue);
+        let queue = listen::queue::<Namespace>(&client.caches);
         let q = queue.clone();
         client.caches.config_maps.listen(move |old, new| {
             new.or(old)

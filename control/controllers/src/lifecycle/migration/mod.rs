@@ -16,7 +16,8 @@ use crate::{
     PatchKind, ResourceKind,
     lifecycle::crd::Definition,
     machinery::{
-        self, Client, Error, Key, Outcome, Queue, Wait, Worker, client::api_error, listen, resource_of,
+        Client, Context, Error, Object as _, ObjectController, Outcome, Wait, client::api_error, listen,
+        resource_of,
     },
 };
 
@@ -28,136 +29,122 @@ const PARALLEL: usize = 16;
 /// The retry interval until the catalog has the new storage version.
 const RETRY: Duration = Duration::from_secs(1);
 
-pub struct Controller {
-    client: Client,
-    queue: Arc<Queue<Key>>,
+pub fn controller(client: Client) -> ObjectController<Migration> {
+    let queue = listen::queue::<Migration>(&client.caches);
+    ObjectController::new(client, queue, 2, reconcile)
 }
 
-impl machinery::Controller for Controller {
-    async fn run(&self, worker: &Worker) {
-        let all = || self.client.caches.migrations.keys();
-        worker
-            .process(&self.queue, 2, all, |key| self.reconcile(key))
-            .await;
+async fn reconcile(context: Arc<Context>, migration: Arc<Migration>) -> Outcome {
+    let Context { client, queue } = &*context;
+    if is_true(&migration, SUCCEEDED) || is_true(&migration, FAILED) {
+        return Ok(None);
     }
+    let Some(wanted) = migration.spec.as_ref().map(|spec| &spec.resource) else {
+        return Ok(None);
+    };
+    let mut kinds = client.api.kinds().into_iter();
+    let kind = kinds.find(|kind| kind.group == wanted.group && kind.plural == wanted.resource);
+    let Some(kind) = kind.filter(|kind| !kind.is_aggregated) else {
+        return report(client, &migration, FAILED, "this server stores no such resource").await;
+    };
+    if !is_true(&migration, RUNNING) {
+        // The change queues it again.
+        return report(client, &migration, RUNNING, "objects are being rewritten").await;
+    }
+    if kind.is_custom {
+        let migrated = migrate(client, &kind).await;
+        let wait = Wait::of_failure("MigrationFailed", "rewrite the objects", &migrated);
+        client.note_wait(queue, &migration.key(), &*migration, wait);
+        if !migrated? {
+            return Ok(Some(RETRY));
+        }
+    }
+    report(
+        client,
+        &migration,
+        SUCCEEDED,
+        "all objects are in the storage version",
+    )
+    .await
 }
 
-impl Controller {
-    pub fn new(client: Client) -> Self {
-        let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
-        listen::own_keys::<Migration>(&client.caches, &queue);
-        Self { client, queue }
+/// Returns false if `kind` is not in the current storage version.
+async fn migrate(client: &Client, kind: &ResourceKind) -> Result<bool, Error> {
+    let api = &client.api;
+    let definitions = resource_of::<Definition>();
+    let name = format!("{}.{}", kind.plural, kind.group);
+    let definition = api.get(definitions, "", &name).await;
+    let definition = definition.map_err(api_error("get", definitions, "", &name))?;
+    let mut versions = list(&definition, "spec.versions").iter();
+    if !versions.any(|version| flag(version, "storage") && version["name"] == kind.version) {
+        return Ok(false);
     }
+    let objects = api.list(kind.name(), "").await;
+    let objects = objects.map_err(api_error("list", kind.name(), "", ""))?;
+    let writes: Vec<_> = objects
+        .iter()
+        .map(|object| rewrite(client, kind, object))
+        .collect();
+    stream::iter(writes)
+        .buffer_unordered(PARALLEL)
+        .try_collect::<()>()
+        .await?;
+    // If the definition has changed meanwhile, this conflicts and the migration starts again.
+    let patch = json!({"metadata": {"resourceVersion": definition["metadata"]["resourceVersion"]},
+        "status": {"storedVersions": [kind.version]}});
+    let patched = api
+        .patch(definitions, "", &name, "status", PatchKind::Merge, &patch)
+        .await;
+    patched.map_err(api_error("patch", definitions, "", &name))?;
+    Ok(true)
+}
 
-    async fn reconcile(&self, key: Key) -> Outcome {
-        let migration = self.client.caches.migrations.get_key(&key);
-        let Some(migration) = migration.filter(|found| !holds(found, SUCCEEDED) && !holds(found, FAILED))
-        else {
-            return Ok(None);
-        };
-        let Some(wanted) = migration.spec.as_ref().map(|spec| &spec.resource) else {
-            return Ok(None);
-        };
-        let mut kinds = self.client.api.kinds().into_iter();
-        let kind = kinds.find(|kind| kind.group == wanted.group && kind.plural == wanted.resource);
-        let Some(kind) = kind.filter(|kind| !kind.is_aggregated) else {
-            return self
-                .report(&migration, FAILED, "this server stores no such resource")
-                .await;
-        };
-        if !holds(&migration, RUNNING) {
-            // The change queues it again.
-            return self
-                .report(&migration, RUNNING, "objects are being rewritten")
-                .await;
-        }
-        if kind.is_custom {
-            let migrated = self.migrate(&kind).await;
-            let wait = Wait::of_failure("MigrationFailed", "rewrite the objects", &migrated);
-            self.client.note_wait(&self.queue, &key, &*migration, wait);
-            if !migrated? {
-                return Ok(Some(RETRY));
-            }
-        }
-        self.report(&migration, SUCCEEDED, "all objects are in the storage version")
-            .await
-    }
-
-    /// Returns false if `kind` is not in the current storage version.
-    async fn migrate(&self, kind: &ResourceKind) -> Result<bool, Error> {
-        let api = &self.client.api;
-        let definitions = resource_of::<Definition>();
-        let name = format!("{}.{}", kind.plural, kind.group);
-        let definition = api.get(definitions, "", &name).await;
-        let definition = definition.map_err(api_error("get", definitions, "", &name))?;
-        let mut versions = list(&definition, "spec.versions").iter();
-        if !versions.any(|version| flag(version, "storage") && version["name"] == kind.version) {
-            return Ok(false);
-        }
-        let objects = api.list(kind.name(), "").await;
-        let objects = objects.map_err(api_error("list", kind.name(), "", ""))?;
-        let writes: Vec<_> = objects.iter().map(|object| self.rewrite(kind, object)).collect();
-        stream::iter(writes)
-            .buffer_unordered(PARALLEL)
-            .try_collect::<()>()
-            .await?;
-        // If the definition has changed meanwhile, this conflicts and the migration starts again.
-        let patch = json!({"metadata": {"resourceVersion": definition["metadata"]["resourceVersion"]},
-            "status": {"storedVersions": [kind.version]}});
-        let patched = api
-            .patch(definitions, "", &name, "status", PatchKind::Merge, &patch)
-            .await;
-        patched.map_err(api_error("patch", definitions, "", &name))?;
-        Ok(true)
-    }
-
-    /// An empty patch stores a custom object in the storage version.
-    async fn rewrite(&self, kind: &ResourceKind, object: &Value) -> Result<(), Error> {
-        let namespace = text(object, "metadata.namespace");
-        let name = text(object, "metadata.name");
-        let api = &self.client.api;
-        let empty = json!({});
-        match api
-            .patch(kind.name(), namespace, name, "", PatchKind::Merge, &empty)
-            .await
-        {
-            Err(error) if error.code != 404 => Err(api_error("patch", kind.name(), namespace, name)(error)),
-            _ => Ok(()),
-        }
-    }
-
-    /// Makes `phase` the only true one of the three conditions.
-    async fn report(&self, old: &Migration, phase: &str, message: &str) -> Outcome {
-        let mut new = old.clone();
-        let status = new.status.get_or_insert_default();
-        // All kinds share one sequence of revisions, so the migration covers every write up to its own.
-        if phase == RUNNING && status.resource_version.is_none() {
-            status.resource_version.clone_from(&old.metadata.resource_version);
-        }
-        let conditions = status.conditions.get_or_insert_default();
-        conditions.retain(|condition| condition.type_ != phase);
-        for running in conditions
-            .iter_mut()
-            .filter(|condition| condition.type_ == RUNNING)
-        {
-            running.status = "False".into();
-            running.message.clear();
-            running.last_transition_time = self.client.time();
-        }
-        conditions.push(Condition {
-            type_: phase.into(),
-            status: "True".into(),
-            reason: format!("StorageVersionMigration{phase}"),
-            message: message.into(),
-            last_transition_time: self.client.time(),
-            observed_generation: None,
-        });
-        self.client.patch(old, &new, "status").await?;
-        Ok(None)
+/// An empty patch stores a custom object in the storage version.
+async fn rewrite(client: &Client, kind: &ResourceKind, object: &Value) -> Result<(), Error> {
+    let namespace = text(object, "metadata.namespace");
+    let name = text(object, "metadata.name");
+    let api = &client.api;
+    let empty = json!({});
+    match api
+        .patch(kind.name(), namespace, name, "", PatchKind::Merge, &empty)
+        .await
+    {
+        Err(error) if error.code != 404 => Err(api_error("patch", kind.name(), namespace, name)(error)),
+        _ => Ok(()),
     }
 }
 
-fn holds(migration: &Migration, type_: &str) -> bool {
+/// Makes `phase` the only true one of the three conditions.
+async fn report(client: &Client, old: &Migration, phase: &str, message: &str) -> Outcome {
+    let mut new = old.clone();
+    let status = new.status.get_or_insert_default();
+    // All kinds share one sequence of revisions, so the migration covers every write up to its own.
+    if phase == RUNNING && status.resource_version.is_none() {
+        status.resource_version.clone_from(&old.metadata.resource_version);
+    }
+    let conditions = status.conditions.get_or_insert_default();
+    conditions.retain(|condition| condition.type_ != phase);
+    for running in conditions
+        .iter_mut()
+        .filter(|condition| condition.type_ == RUNNING)
+    {
+        running.status = "False".into();
+        running.message.clear();
+        running.last_transition_time = client.time();
+    }
+    conditions.push(Condition {
+        type_: phase.into(),
+        status: "True".into(),
+        reason: format!("StorageVersionMigration{phase}"),
+        message: message.into(),
+        last_transition_time: client.time(),
+        observed_generation: None,
+    });
+    client.patch(old, &new, "status").await?;
+    Ok(None)
+}
+
+fn is_true(migration: &Migration, type_: &str) -> bool {
     let mut conditions = migration
         .status
         .iter()

@@ -11,7 +11,8 @@ use skiff_support::chain;
 use crate::{
     lifecycle::garbage::Graph,
     machinery::{
-        self, Client, Error, Key, Object, Outcome, Queue, Wait, Worker, client::api_error, resource_of,
+        Client, Context, Error, Key, Object, ObjectController, Outcome, Queue, Wait, client::api_error,
+        resource_of,
     },
 };
 use plan::{Content, Plan, content_failure, plan, report_refusal};
@@ -21,120 +22,101 @@ const FINALIZER: &str = "kubernetes";
 /// The polling interval while objects remain and no deletion is reported.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-pub struct Controller {
-    client: Client,
-    queue: Arc<Queue<Key>>,
+pub fn controller(client: Client, graph: &Graph) -> ObjectController<Namespace> {
+    let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
+    let q = queue.clone();
+    client.caches.namespaces.listen(move |old, new| {
+        // The text of a failure may differ each time, so its report must not start the next attempt.
+        let is_report = old.is_some_and(|old| old.is_terminating())
+            && new.is_some_and(|new| content_failure(new).is_some());
+        if let Some(namespace) = new.filter(|n| n.is_terminating() && !is_report) {
+            q.add(namespace.key());
+        }
+    });
+    let q = queue.clone();
+    let caches = Arc::downgrade(&client.caches);
+    graph.on_removed(move |namespace| {
+        let namespace = caches.upgrade().and_then(|c| c.namespaces.get("", namespace));
+        if let Some(namespace) = namespace.filter(|n| n.is_terminating()) {
+            q.add(namespace.key());
+        }
+    });
+    ObjectController::new(client, queue, 8, reconcile)
 }
 
-impl machinery::Controller for Controller {
-    async fn run(&self, worker: &Worker) {
-        let all = || self.client.caches.namespaces.keys();
-        worker
-            .process(&self.queue, 8, all, |key| self.reconcile(key))
-            .await;
+async fn reconcile(context: Arc<Context>, namespace: Arc<Namespace>) -> Outcome {
+    let Context { client, queue } = &*context;
+    let key = namespace.key();
+    if !namespace.is_terminating() {
+        return Ok(None);
     }
+    if !finalizers(&namespace).iter().any(|f| f == FINALIZER) {
+        let other = finalizers(&namespace).first();
+        let wait = other.map(|name| Wait::of_deletion(&format!("the finalizer {name} in spec.finalizers")));
+        client.note_wait(queue, &key, &*namespace, wait);
+        return Ok(None);
+    }
+    let content = content(client, &key.name).await?;
+    queue.pace(&key, content.iter().map(|kind| kind.objects.len()).sum());
+    let Plan { delete, status, done } = plan(&namespace, &content, client.now());
+    let mut new = (*namespace).clone();
+    new.status = Some(status);
+    let written = client.patch(&*namespace, &new, "status").await?;
+    let deleted = client.delete_listed(delete).await;
+    let wait = wait_of(&content, deleted.as_ref().err());
+    client.note_wait(queue, &key, &*namespace, wait);
+    if let Err(error) = &deleted {
+        let current = written.as_ref().unwrap_or(&namespace);
+        let mut new = (**current).clone();
+        report_refusal(&mut new, &chain(error), client.now());
+        client.patch(&**current, &new, "status").await?;
+    }
+    deleted?;
+    if done {
+        finalize(client, &key.name, namespace.uid()).await?;
+        return Ok(None);
+    }
+    Ok(Some(POLL_INTERVAL))
 }
 
-impl Controller {
-    pub fn new(client: Client, graph: &Graph) -> Self {
-        let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
-        let q = queue.clone();
-        client.caches.namespaces.listen(move |old, new| {
-            // The text of a failure may differ each time, so its report must not start the next attempt.
-            let is_report = old.is_some_and(|old| old.is_terminating())
-                && new.is_some_and(|new| content_failure(new).is_some());
-            if let Some(namespace) = new.filter(|n| n.is_terminating() && !is_report) {
-                q.add(namespace.key());
+async fn content(client: &Client, namespace: &str) -> Result<Vec<Content>, Error> {
+    let kinds = client.api.kinds().into_iter();
+    let lists = kinds.filter(|kind| kind.namespaced).map(|kind| async move {
+        let objects = client.api.list_metadata(kind.name(), namespace).await;
+        let (objects, failure) = match objects {
+            Ok(objects) => (objects, None),
+            Err(error) if kind.is_aggregated || (kind.is_custom && error.code != 404) => {
+                (Vec::new(), Some(error.message))
             }
-        });
-        let q = queue.clone();
-        let caches = Arc::downgrade(&client.caches);
-        graph.on_removed(move |namespace| {
-            let namespace = caches.upgrade().and_then(|c| c.namespaces.get("", namespace));
-            if let Some(namespace) = namespace.filter(|n| n.is_terminating()) {
-                q.add(namespace.key());
-            }
-        });
-        Self { client, queue }
-    }
-
-    async fn reconcile(&self, key: Key) -> Outcome {
-        let Some(namespace) = self.client.caches.namespaces.get_key(&key) else {
-            return Ok(None);
+            Err(error) => return Err(api_error("list", kind.name(), namespace, "")(error)),
         };
-        if !namespace.is_terminating() {
-            return Ok(None);
-        }
-        if !finalizers(&namespace).iter().any(|f| f == FINALIZER) {
-            let other = finalizers(&namespace).first();
-            let wait =
-                other.map(|name| Wait::of_deletion(&format!("the finalizer {name} in spec.finalizers")));
-            self.client.note_wait(&self.queue, &key, &*namespace, wait);
-            return Ok(None);
-        }
-        let content = self.content(&key.name).await?;
-        self.queue
-            .pace(&key, content.iter().map(|kind| kind.objects.len()).sum());
-        let Plan { delete, status, done } = plan(&namespace, &content, self.client.now());
-        let mut new = (*namespace).clone();
-        new.status = Some(status);
-        let written = self.client.patch(&*namespace, &new, "status").await?;
-        let deleted = self.client.delete_listed(delete).await;
-        let wait = wait_of(&content, deleted.as_ref().err());
-        self.client.note_wait(&self.queue, &key, &*namespace, wait);
-        if let Err(error) = &deleted {
-            let current = written.as_ref().unwrap_or(&namespace);
-            let mut new = (**current).clone();
-            report_refusal(&mut new, &chain(error), self.client.now());
-            self.client.patch(&**current, &new, "status").await?;
-        }
-        deleted?;
-        if done {
-            self.finalize(&key.name, namespace.uid()).await?;
-            return Ok(None);
-        }
-        Ok(Some(POLL_INTERVAL))
-    }
+        Ok(Content {
+            kind,
+            objects,
+            failure,
+        })
+    });
+    futures::future::try_join_all(lists).await
+}
 
-    async fn content(&self, namespace: &str) -> Result<Vec<Content>, Error> {
-        let kinds = self.client.api.kinds().into_iter();
-        let lists = kinds.filter(|kind| kind.namespaced).map(|kind| async move {
-            let objects = self.client.api.list_metadata(kind.name(), namespace).await;
-            let (objects, failure) = match objects {
-                Ok(objects) => (objects, None),
-                Err(error) if kind.is_aggregated || (kind.is_custom && error.code != 404) => {
-                    (Vec::new(), Some(error.message))
-                }
-                Err(error) => return Err(api_error("list", kind.name(), namespace, "")(error)),
-            };
-            Ok(Content {
-                kind,
-                objects,
-                failure,
-            })
-        });
-        futures::future::try_join_all(lists).await
+async fn finalize(client: &Client, name: &str, uid: &str) -> Result<(), Error> {
+    let r = resource_of::<Namespace>();
+    let live = match client.api.get(r, "", name).await {
+        Ok(live) => live,
+        Err(error) if error.code == 404 => return Ok(()),
+        Err(error) => return Err(api_error("get", r, "", name)(error)),
+    };
+    if live["metadata"]["uid"] != uid {
+        return Ok(());
     }
-
-    async fn finalize(&self, name: &str, uid: &str) -> Result<(), Error> {
-        let r = resource_of::<Namespace>();
-        let live = match self.client.api.get(r, "", name).await {
-            Ok(live) => live,
-            Err(error) if error.code == 404 => return Ok(()),
-            Err(error) => return Err(api_error("get", r, "", name)(error)),
-        };
-        if live["metadata"]["uid"] != uid {
-            return Ok(());
-        }
-        let mut new = (*live).clone();
-        let left = skiff_formats::json::list(&live, "spec.finalizers")
-            .iter()
-            .filter(|f| *f != FINALIZER);
-        new["spec"]["finalizers"] = json!(left.collect::<Vec<_>>());
-        match self.client.api.update(r, "finalize", &new).await {
-            Err(error) if error.code != 404 => Err(api_error("update", r, "", name)(error)),
-            _ => Ok(()),
-        }
+    let mut new = (*live).clone();
+    let left = skiff_formats::json::list(&live, "spec.finalizers")
+        .iter()
+        .filter(|f| *f != FINALIZER);
+    new["spec"]["finalizers"] = json!(left.collect::<Vec<_>>());
+    match client.api.update(r, "finalize", &new).await {
+        Err(error) if error.code != 404 => Err(api_error("update", r, "", name)(error)),
+        _ => Ok(()),
     }
 }
 

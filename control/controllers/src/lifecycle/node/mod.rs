@@ -17,7 +17,10 @@ use k8s_openapi::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Severity, Worker, pods};
+use crate::{
+    Config,
+    machinery::{self, Client, Key, Object, Outcome, Queue, Severity, Worker, pods},
+};
 use cidr::Allocator;
 use disruption::{Limiter, Verdict};
 use plan::{ObservedState, Plan, is_evicting, plan, ready};
@@ -28,17 +31,6 @@ use skiff_objects::{Conditions as _, PodFacts as _};
 const RECHECK: Duration = Duration::from_secs(10);
 /// How often a node without a podCIDR gets an event.
 const WARN_EVERY: Duration = Duration::from_secs(300);
-
-/// The settings of the node controller.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    /// The cluster's first pod range.
-    pub pod_cidr: String,
-    /// The prefix length of a node's IPv4 podCIDR.
-    pub node_cidr_mask_size: u8,
-    /// A node without a heartbeat for longer than this is not ready.
-    pub grace: Duration,
-}
 
 pub struct Controller {
     client: Client,
@@ -78,7 +70,8 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    pub fn new(client: Client, settings: Settings) -> Self {
+    pub fn new(client: Client, config: &Config) -> Self {
+        let grace = Duration::from_secs(config.node_grace_seconds);
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         let allocator = Arc::new(Mutex::new(Allocator::default()));
         let q = queue.clone();
@@ -106,16 +99,16 @@ impl Controller {
                 q.add(Key::new("", object.name()));
             }
         });
-        let first_range = PodRange::new(&settings.pod_cidr, settings.node_cidr_mask_size)
+        let first_range = PodRange::new(&config.pod_cidr, config.node_cidr_mask_size)
             .inspect_err(|error| tracing::error!(%error, "invalid pod range"));
         Self {
             client,
             queue,
             stranded: Queue::default(),
-            grace: settings.grace,
+            grace,
             first_range: first_range.ok(),
             allocator,
-            limiter: Mutex::new(Limiter::new(settings.grace)),
+            limiter: Mutex::new(Limiter::new(grace)),
             liveness: Mutex::default(),
         }
     }

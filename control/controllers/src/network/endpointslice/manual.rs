@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     earlier_releases::name_if_valid,
-    machinery::{self, Client, Key, Object, Outcome, Queue, Worker, listen::own_keys},
+    machinery::{Client, Context, Object, ObjectController, Outcome, listen},
 };
 
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
@@ -33,51 +33,35 @@ const UNMIRRORED: [&str; 2] = [LAST_CHANGE, "kubectl.kubernetes.io/last-applied-
 /// Most addresses of a subset that get into slices.
 const MAX_ADDRESSES: usize = 1000;
 
-pub struct Controller {
-    client: Client,
-    queue: Arc<Queue<Key>>,
+pub fn controller(client: Client) -> ObjectController<Endpoints> {
+    let queue = listen::queue::<Endpoints>(&client.caches);
+    listen::own_keys::<Service>(&client.caches, &queue);
+    queue_slices_of(MANAGER, &client.caches, &queue);
+    ObjectController::new(client, queue, 16, reconcile)
 }
 
-impl machinery::Controller for Controller {
-    async fn run(&self, worker: &Worker) {
-        let all = || self.client.caches.endpoints.keys();
-        worker
-            .process(&self.queue, 16, all, |key| self.reconcile(key))
-            .await;
+async fn reconcile(context: Arc<Context>, endpoints: Arc<Endpoints>) -> Outcome {
+    let client = &context.client;
+    let caches = &client.caches;
+    // The garbage collector deletes the slices of deleted Endpoints.
+    if endpoints.is_terminating() {
+        return Ok(None);
     }
-}
-
-impl Controller {
-    pub fn new(client: Client) -> Self {
-        let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
-        own_keys::<Endpoints>(&client.caches, &queue);
-        own_keys::<Service>(&client.caches, &queue);
-        queue_slices_of(MANAGER, &client.caches, &queue);
-        Self { client, queue }
-    }
-
-    async fn reconcile(&self, key: Key) -> Outcome {
-        let caches = &self.client.caches;
-        // The garbage collector deletes the slices of deleted Endpoints.
-        let Some(endpoints) = caches.endpoints.get_key(&key).filter(|e| !e.is_terminating()) else {
-            return Ok(None);
-        };
-        let mut existing = caches
-            .endpoint_slices
-            .owned_by(endpoints.namespace(), endpoints.uid());
-        existing.retain(|slice| !caches.endpoint_slices.is_deleting(slice));
-        let service = caches.services.get_key(&key);
-        let groups = if service.is_some_and(|s| is_manual(&s, &endpoints)) {
-            groups(&endpoints)
-        } else {
-            BTreeMap::new()
-        };
-        let mut common = common(&*endpoints, MANAGER, endpoints.labels().clone());
-        let annotations = common.annotations.insert(endpoints.annotations().clone());
-        annotations.retain(|key, _| !UNMIRRORED.contains(&key.as_str()));
-        apply_plan(&self.client, &arrange(&common, groups, existing)).await?;
-        Ok(None)
-    }
+    let mut existing = caches
+        .endpoint_slices
+        .owned_by(endpoints.namespace(), endpoints.uid());
+    existing.retain(|slice| !caches.endpoint_slices.is_deleting(slice));
+    let service = caches.services.get_key(&endpoints.key());
+    let groups = if service.is_some_and(|s| is_manual(&s, &endpoints)) {
+        groups(&endpoints)
+    } else {
+        BTreeMap::new()
+    };
+    let mut common = common(&*endpoints, MANAGER, endpoints.labels().clone());
+    let annotations = common.annotations.insert(endpoints.annotations().clone());
+    annotations.retain(|key, _| !UNMIRRORED.contains(&key.as_str()));
+    apply_plan(client, &arrange(&common, groups, existing)).await?;
+    Ok(None)
 }
 
 /// Whether this user-written object defines the Service's endpoints.

@@ -17,80 +17,62 @@ use k8s_openapi::api::{
 };
 
 use crate::machinery::{
-    self, Client, Key, Object, Outcome, Queue, Scalable, Worker,
+    Client, Context, Key, Object, ObjectController, Outcome, Queue, Scalable,
     client::conversion,
     listen,
     selector::{self, Labels},
 };
 use plan::{ObservedState, plan};
 
-pub struct Controller {
-    client: Client,
-    queue: Arc<Queue<Key>>,
-}
-
-impl machinery::Controller for Controller {
-    async fn run(&self, worker: &Worker) {
-        let all = || self.client.caches.disruption_budgets.keys();
-        worker
-            .process(&self.queue, 4, all, |key| self.reconcile(key))
-            .await;
-    }
-}
-
-impl Controller {
-    pub fn new(client: Client) -> Self {
-        let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
-        listen::own_keys::<PodDisruptionBudget>(&client.caches, &queue);
-        let q = queue.clone();
-        client.caches.listen::<Pod>(move |caches, old, new| {
-            for pod in [old, new].into_iter().flatten() {
-                let budgets = caches.disruption_budgets.in_namespace(pod.namespace());
-                budgets
-                    .iter()
-                    .filter(|b| selects(b, pod.labels()))
-                    .for_each(|b| q.add(b.key()));
-            }
-        });
-        // A percentage refers to the desired replicas of the pods' owners.
-        queue_all_when::<ReplicaSet>(&client, &queue);
-        queue_all_when::<Deployment>(&client, &queue);
-        queue_all_when::<StatefulSet>(&client, &queue);
-        queue_all_when::<ReplicationController>(&client, &queue);
-        Self { client, queue }
-    }
-
-    async fn reconcile(&self, key: Key) -> Outcome {
-        let caches = &self.client.caches;
-        let Some(budget) = caches.disruption_budgets.get_key(&key) else {
-            return Ok(None);
-        };
-        let selected = caches
-            .pods
-            .labelled(&key.namespace, |labels| selects(&budget, labels));
-        self.queue.pace(&key, selected.len());
-        let wanted = owners::desired_replicas(&self.client, &selected).await;
-        let plan = plan(
-            &ObservedState {
-                budget: &budget,
-                pods: selected,
-                wanted,
-            },
-            self.client.now(),
-        )
-        .map_err(conversion::<PodDisruptionBudget>)?;
-        let mut new = (*budget).clone();
-        new.status = Some(plan.status);
-        match self.client.patch(&*budget, &new, "status").await {
-            Err(error) if !error.is_not_found() => Err(error),
-            Ok(Some(_)) => {
-                for (kind, reason, message) in plan.events {
-                    self.client.event(&*budget, kind, reason, message);
-                }
-                Ok(plan.again)
-            }
-            _ => Ok(plan.again),
+pub fn controller(client: Client) -> ObjectController<PodDisruptionBudget> {
+    let queue = listen::queue::<PodDisruptionBudget>(&client.caches);
+    let q = queue.clone();
+    client.caches.listen::<Pod>(move |caches, old, new| {
+        for pod in [old, new].into_iter().flatten() {
+            let budgets = caches.disruption_budgets.in_namespace(pod.namespace());
+            budgets
+                .iter()
+                .filter(|b| selects(b, pod.labels()))
+                .for_each(|b| q.add(b.key()));
         }
+    });
+    // A percentage refers to the desired replicas of the pods' owners.
+    queue_all_when::<ReplicaSet>(&client, &queue);
+    queue_all_when::<Deployment>(&client, &queue);
+    queue_all_when::<StatefulSet>(&client, &queue);
+    queue_all_when::<ReplicationController>(&client, &queue);
+    ObjectController::new(client, queue, 4, reconcile)
+}
+
+async fn reconcile(context: Arc<Context>, budget: Arc<PodDisruptionBudget>) -> Outcome {
+    let Context { client, queue } = &*context;
+    let caches = &client.caches;
+    let key = budget.key();
+    let selected = caches
+        .pods
+        .labelled(&key.namespace, |labels| selects(&budget, labels));
+    queue.pace(&key, selected.len());
+    let wanted = owners::desired_replicas(client, &selected).await;
+    let plan = plan(
+        &ObservedState {
+            budget: &budget,
+            pods: selected,
+            wanted,
+        },
+        client.now(),
+    )
+    .map_err(conversion::<PodDisruptionBudget>)?;
+    let mut new = (*budget).clone();
+    new.status = Some(plan.status);
+    match client.patch(&*budget, &new, "status").await {
+        Err(error) if !error.is_not_found() => Err(error),
+        Ok(Some(_)) => {
+            for (kind, reason, message) in plan.events {
+                client.event(&*budget, kind, reason, message);
+            }
+            Ok(plan.again)
+        }
+        _ => Ok(plan.again),
     }
 }
 

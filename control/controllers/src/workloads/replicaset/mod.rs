@@ -6,7 +6,7 @@ pub mod rank;
 #[cfg(test)]
 mod tests;
 
-use std::{borrow::Cow, marker::PhantomData, sync::Arc};
+use std::{borrow::Cow, sync::Arc};
 
 use k8s_openapi::api::{
     apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus},
@@ -14,7 +14,7 @@ use k8s_openapi::api::{
 };
 
 use crate::machinery::{
-    self, Cached, Client, Key, Object, Outcome, Queue, Worker,
+    Cached, Client, Context, Object, ObjectController, Outcome,
     cache::Member,
     listen, ownership, podcontrol,
     selector::{self, Labels},
@@ -46,178 +46,162 @@ impl Replicated for ReplicaSet {
     }
 }
 
-pub type Controller = Replicator<ReplicaSet>;
-
-/// The controller of one [`Replicated`] kind.
-pub struct Replicator<T> {
-    client: Client,
-    queue: Arc<Queue<Key>>,
-    kind: PhantomData<T>,
+/// Returns the controller of one [`Replicated`] kind.
+pub fn controller<T: Replicated>(client: Client) -> ObjectController<T> {
+    let queue = listen::queue::<T>(&client.caches);
+    listen::keys_of_selecting_parents::<T, Pod>(&client.caches, &queue, T::selects);
+    ObjectController::new(client, queue, 16, reconcile)
 }
 
-impl<T: Replicated> machinery::Controller for Replicator<T> {
-    async fn run(&self, worker: &Worker) {
-        let all = || T::cache(&self.client.caches).keys();
-        worker
-            .process(&self.queue, 16, all, |key| self.reconcile(key))
-            .await;
+async fn reconcile<T: Replicated>(context: Arc<Context>, owner: Arc<T>) -> Outcome {
+    let Context { client, queue } = &*context;
+    let caches = &client.caches;
+    let set = owner.as_replica_set();
+    let mut candidates = caches
+        .pods
+        .orphans(set.namespace(), |labels| owner.selects(labels));
+    candidates.retain(|pod| !pod.has_ended());
+    let mut members = caches.pods.members(set.namespace(), set.uid());
+    let strays = members.iter().filter(|member| !owner.selects(&member.labels));
+    candidates.extend(strays.filter_map(|member| caches.pods.get_key(&member.key)));
+    if !candidates.is_empty() {
+        let claims = ownership::claims(&*owner, &set.spec.selector, candidates);
+        client.claim(&*owner, claims).await?;
+        members = caches.pods.members(set.namespace(), set.uid());
+        members.retain(|member| owner.selects(&member.labels));
+    }
+    let refused = members.iter().filter_map(|member| member.summary.refused).max();
+    members.retain(|member| !member.summary.has_ended);
+    let (terminating, active): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| member.is_deleting);
+    let namespace = caches.namespaces.get("", set.namespace());
+    let mut plan = plan(
+        &ObservedState {
+            set: &set,
+            may_create: namespace.is_none_or(|n| !n.is_terminating()),
+            active: &active,
+            terminating: terminating.len(),
+            refused,
+        },
+        client.now(),
+    );
+    if plan.create > 0 && writers::must_wait(caches, &set) {
+        plan.create = 0;
+        plan.again = Some(writers::RECHECK);
+    }
+    if plan.create == 0 && plan.delete == 0 {
+        queue.pace(&owner.key(), active.len() + terminating.len());
+    }
+    let victims = victims::<T>(client, &set, &active, plan.delete);
+    writers::mark(client, &set, &victims).await?;
+    act(client, &owner, &set, plan, &victims).await
+}
+
+/// Chooses the pods to delete. Only this needs whole pods.
+fn victims<T: Replicated>(
+    client: &Client,
+    set: &ReplicaSet,
+    active: &[Member],
+    count: usize,
+) -> Vec<Arc<Pod>> {
+    if count == 0 {
+        return Vec::new();
+    }
+    let pods = &client.caches.pods;
+    let mut candidates: Vec<_> = active
+        .iter()
+        .filter_map(|member| pods.get_key(&member.key))
+        .collect();
+    candidates.retain(|pod| pod.controller().is_some_and(|owner| owner.uid == set.uid()));
+    // Pods that have gone since the plan count as deleted.
+    let count = count.saturating_sub(active.len() - candidates.len());
+    rank::deletion_victims(candidates, &related::<T>(client, set), count, client.now())
+}
+
+/// Active pods of all ReplicaSets of the same owner: a scale-down prefers nodes where several of them
+/// are.
+fn related<T: Replicated>(client: &Client, set: &ReplicaSet) -> Vec<Arc<Pod>> {
+    let caches = &client.caches;
+    let sets = match set.controller() {
+        Some(owner) => T::cache(caches).owned_by(set.namespace(), &owner.uid),
+        None => Vec::new(),
+    };
+    let uids = sets.iter().map(|s| s.uid()).chain([set.uid()]);
+    let mut uids: Vec<&str> = uids.collect();
+    uids.sort_unstable();
+    uids.dedup();
+    uids.into_iter()
+        .flat_map(|uid| caches.pods.owned_by(set.namespace(), uid))
+        .filter(|p| !caches.pods.is_deleting(p))
+        .collect()
+}
+
+async fn act<T: Replicated>(
+    client: &Client,
+    owner: &T,
+    set: &ReplicaSet,
+    plan: Plan,
+    victims: &[Arc<Pod>],
+) -> Outcome {
+    let pod = set
+        .spec
+        .template
+        .as_ref()
+        .map(|template| podcontrol::from_template(owner, template));
+    let pods = pod.iter().cycle().take(plan.create);
+    let failed = match client.create_pods(owner, pods.collect()).await.into_result() {
+        Ok(()) => client
+            .delete_pods(owner, victims)
+            .await
+            .err()
+            .map(|e| ("FailedDelete", e)),
+        Err(error) => Some(("FailedCreate", error)),
+    };
+    let mut status = plan.status;
+    failure_condition(
+        client,
+        set,
+        &mut status,
+        failed.as_ref().map(|(r, e)| (*r, podcontrol::api_message(e))),
+    );
+    let mut new = owner.clone();
+    new.set_status(status);
+    // The listener requeues a set that changed meanwhile, whatever the result of this write.
+    match client.patch(owner, &new, "status").await {
+        Err(error) if !error.is_not_found() && failed.is_none() => return Err(error),
+        _ => {}
+    }
+    match failed {
+        Some((_, error)) if !error.is_namespace_terminating() => Err(error),
+        _ => Ok(plan.again),
     }
 }
 
-impl<T: Replicated> Replicator<T> {
-    pub fn new(client: Client) -> Self {
-        let queue = Arc::new(Queue::default());
-        listen::own_keys::<T>(&client.caches, &queue);
-        listen::keys_of_selecting_parents::<T, Pod>(&client.caches, &queue, T::selects);
-        Self {
-            client,
-            queue,
-            kind: PhantomData,
-        }
+fn failure_condition(
+    client: &Client,
+    set: &ReplicaSet,
+    status: &mut ReplicaSetStatus,
+    failed: Option<(&'static str, String)>,
+) {
+    let had = |c: &&ReplicaSetCondition| c.type_.as_deref() == Some("ReplicaFailure");
+    let before = set
+        .status
+        .iter()
+        .flat_map(|s| s.conditions.iter().flatten())
+        .find(had)
+        .cloned();
+    let conditions = status.conditions.get_or_insert_default();
+    conditions.retain(|c| c.type_.as_deref() != Some("ReplicaFailure"));
+    if let Some((reason, message)) = failed {
+        let same = before.filter(|c| c.reason.as_deref() == Some(reason));
+        conditions.push(same.unwrap_or_else(|| ReplicaSetCondition {
+            type_: Some("ReplicaFailure".into()),
+            status: Some("True".into()),
+            reason: Some(reason.into()),
+            message: Some(message),
+            last_transition_time: Some(client.time()),
+        }));
     }
-
-    async fn reconcile(&self, key: Key) -> Outcome {
-        let caches = &self.client.caches;
-        let Some(owner) = T::cache(caches).get_key(&key) else {
-            return Ok(None);
-        };
-        let set = owner.as_replica_set();
-        let mut candidates = caches
-            .pods
-            .orphans(set.namespace(), |labels| owner.selects(labels));
-        candidates.retain(|pod| !pod.has_ended());
-        let mut members = caches.pods.members(set.namespace(), set.uid());
-        let strays = members.iter().filter(|member| !owner.selects(&member.labels));
-        candidates.extend(strays.filter_map(|member| caches.pods.get_key(&member.key)));
-        if !candidates.is_empty() {
-            let claims = ownership::claims(&*owner, &set.spec.selector, candidates);
-            self.client.claim(&*owner, claims).await?;
-            members = caches.pods.members(set.namespace(), set.uid());
-            members.retain(|member| owner.selects(&member.labels));
-        }
-        let refused = members.iter().filter_map(|member| member.summary.refused).max();
-        members.retain(|member| !member.summary.has_ended);
-        let (terminating, active): (Vec<_>, Vec<_>) =
-            members.into_iter().partition(|member| member.is_deleting);
-        let namespace = caches.namespaces.get("", set.namespace());
-        let mut plan = plan(
-            &ObservedState {
-                set: &set,
-                may_create: namespace.is_none_or(|n| !n.is_terminating()),
-                active: &active,
-                terminating: terminating.len(),
-                refused,
-            },
-            self.client.now(),
-        );
-        if plan.create > 0 && writers::must_wait(caches, &set) {
-            plan.create = 0;
-            plan.again = Some(writers::RECHECK);
-        }
-        if plan.create == 0 && plan.delete == 0 {
-            self.queue.pace(&key, active.len() + terminating.len());
-        }
-        let victims = self.victims(&set, &active, plan.delete);
-        writers::mark(&self.client, &set, &victims).await?;
-        self.act(&owner, &set, plan, &victims).await
-    }
-
-    /// Chooses the pods to delete. Only this needs whole pods.
-    fn victims(&self, set: &ReplicaSet, active: &[Member], count: usize) -> Vec<Arc<Pod>> {
-        if count == 0 {
-            return Vec::new();
-        }
-        let pods = &self.client.caches.pods;
-        let mut candidates: Vec<_> = active
-            .iter()
-            .filter_map(|member| pods.get_key(&member.key))
-            .collect();
-        candidates.retain(|pod| pod.controller().is_some_and(|owner| owner.uid == set.uid()));
-        // Pods that have gone since the plan count as deleted.
-        let count = count.saturating_sub(active.len() - candidates.len());
-        rank::deletion_victims(candidates, &self.related(set), count, self.client.now())
-    }
-
-    /// Active pods of all ReplicaSets of the same owner: a scale-down prefers nodes where several of them
-    /// are.
-    fn related(&self, set: &ReplicaSet) -> Vec<Arc<Pod>> {
-        let caches = &self.client.caches;
-        let sets = match set.controller() {
-            Some(owner) => T::cache(caches).owned_by(set.namespace(), &owner.uid),
-            None => Vec::new(),
-        };
-        let uids = sets.iter().map(|s| s.uid()).chain([set.uid()]);
-        let mut uids: Vec<&str> = uids.collect();
-        uids.sort_unstable();
-        uids.dedup();
-        uids.into_iter()
-            .flat_map(|uid| caches.pods.owned_by(set.namespace(), uid))
-            .filter(|p| !caches.pods.is_deleting(p))
-            .collect()
-    }
-
-    async fn act(&self, owner: &T, set: &ReplicaSet, plan: Plan, victims: &[Arc<Pod>]) -> Outcome {
-        let pod = set
-            .spec
-            .template
-            .as_ref()
-            .map(|template| podcontrol::from_template(owner, template));
-        let pods = pod.iter().cycle().take(plan.create);
-        let failed = match self.client.create_pods(owner, pods.collect()).await.into_result() {
-            Ok(()) => self
-                .client
-                .delete_pods(owner, victims)
-                .await
-                .err()
-                .map(|e| ("FailedDelete", e)),
-            Err(error) => Some(("FailedCreate", error)),
-        };
-        let mut status = plan.status;
-        self.failure_condition(
-            set,
-            &mut status,
-            failed.as_ref().map(|(r, e)| (*r, podcontrol::api_message(e))),
-        );
-        let mut new = owner.clone();
-        new.set_status(status);
-        // The listener requeues a set that changed meanwhile, whatever the result of this write.
-        match self.client.patch(owner, &new, "status").await {
-            Err(error) if !error.is_not_found() && failed.is_none() => return Err(error),
-            _ => {}
-        }
-        match failed {
-            Some((_, error)) if !error.is_namespace_terminating() => Err(error),
-            _ => Ok(plan.again),
-        }
-    }
-
-    fn failure_condition(
-        &self,
-        set: &ReplicaSet,
-        status: &mut ReplicaSetStatus,
-        failed: Option<(&'static str, String)>,
-    ) {
-        let had = |c: &&ReplicaSetCondition| c.type_.as_deref() == Some("ReplicaFailure");
-        let before = set
-            .status
-            .iter()
-            .flat_map(|s| s.conditions.iter().flatten())
-            .find(had)
-            .cloned();
-        let conditions = status.conditions.get_or_insert_default();
-        conditions.retain(|c| c.type_.as_deref() != Some("ReplicaFailure"));
-        if let Some((reason, message)) = failed {
-            let same = before.filter(|c| c.reason.as_deref() == Some(reason));
-            conditions.push(same.unwrap_or_else(|| ReplicaSetCondition {
-                type_: Some("ReplicaFailure".into()),
-                status: Some("True".into()),
-                reason: Some(reason.into()),
-                message: Some(message),
-                last_transition_time: Some(self.client.time()),
-            }));
-        }
-        if conditions.is_empty() {
-            status.conditions = None;
-        }
+    if conditions.is_empty() {
+        status.conditions = None;
     }
 }

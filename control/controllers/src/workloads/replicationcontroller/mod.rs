@@ -15,10 +15,8 @@ use k8s_openapi::{
 
 use crate::{
     machinery::selector::{self, Labels},
-    workloads::replicaset::{self, Replicated},
+    workloads::replicaset::Replicated,
 };
-
-pub type Controller = replicaset::Replicator<ReplicationController>;
 
 impl Replicated for ReplicationController {
     fn selects(&self, labels: &Labels) -> bool {

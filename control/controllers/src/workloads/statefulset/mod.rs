@@ -22,7 +22,7 @@ use k8s_openapi::{
 };
 
 use crate::machinery::{
-    self, Client, Key, Object, Outcome, Queue, Wait, Worker,
+    Client, Context, Key, Object, ObjectController, Outcome, Wait,
     history::{self, History, Revisioned},
     listen,
     podcontrol::BATCH,
@@ -30,20 +30,6 @@ use crate::machinery::{
 };
 use act::Writer;
 use plan::{ObservedState, Revision};
-
-pub struct Controller {
-    client: Client,
-    queue: Arc<Queue<Key>>,
-}
-
-impl machinery::Controller for Controller {
-    async fn run(&self, worker: &Worker) {
-        let all = || self.client.caches.stateful_sets.keys();
-        worker
-            .process(&self.queue, 8, all, |key| self.reconcile(key))
-            .await;
-    }
-}
 
 impl Revisioned for StatefulSet {
     const HASH_LABEL: &'static str = "controller.kubernetes.io/hash";
@@ -62,120 +48,116 @@ impl Revisioned for StatefulSet {
     }
 }
 
-impl Controller {
-    pub fn new(client: Client) -> Self {
-        let queue = listen::revisioned::<StatefulSet>(&client.caches);
-        // A pod of another owner, such as an earlier set of the same name, may have held a name that the set
-        // needs.
-        listen::related::<Pod>(&client.caches, &queue, |_, old, new| {
-            let (Some(pod), None) = (old, new) else {
-                return Vec::new();
-            };
-            Vec::from_iter(identity::split(pod.name()).map(|(name, _)| Key::new(pod.namespace(), name)))
-        });
-        listen::related::<PersistentVolumeClaim>(&client.caches, &queue, |caches, old, new| {
-            let Some(claim) = new.or(old) else {
-                return Vec::new();
-            };
-            let Some((prefix, _)) = identity::split(claim.name()) else {
-                return Vec::new();
-            };
-            let sets = caches.stateful_sets.in_namespace(claim.namespace());
-            sets.iter()
-                .filter(|set| prefix.ends_with(set.name()))
-                .map(|set| set.key())
-                .collect()
-        });
-        Self { client, queue }
+pub fn controller(client: Client) -> ObjectController<StatefulSet> {
+    let queue = listen::revisioned::<StatefulSet>(&client.caches);
+    // A pod of another owner, such as an earlier set of the same name, may have held a name that the set
+    // needs.
+    listen::related::<Pod>(&client.caches, &queue, |_, old, new| {
+        let (Some(pod), None) = (old, new) else {
+            return Vec::new();
+        };
+        Vec::from_iter(identity::split(pod.name()).map(|(name, _)| Key::new(pod.namespace(), name)))
+    });
+    listen::related::<PersistentVolumeClaim>(&client.caches, &queue, |caches, old, new| {
+        let Some(claim) = new.or(old) else {
+            return Vec::new();
+        };
+        let Some((prefix, _)) = identity::split(claim.name()) else {
+            return Vec::new();
+        };
+        let sets = caches.stateful_sets.in_namespace(claim.namespace());
+        sets.iter()
+            .filter(|set| prefix.ends_with(set.name()))
+            .map(|set| set.key())
+            .collect()
+    });
+    ObjectController::new(client, queue, 8, reconcile)
+}
+
+async fn reconcile(context: Arc<Context>, set: Arc<StatefulSet>) -> Outcome {
+    let Context { client, queue } = &*context;
+    let set = &*set;
+    let is_member = |pod: &Pod| identity::ordinal(set, pod).is_some();
+    let pods = client.claim_selected(set, set.selector(), is_member).await?;
+    let Some(history) = client.sync_history(queue, set).await? else {
+        return Ok(None);
+    };
+    let (current, current_template) = current_revision(set, &history);
+    let mut observed = ObservedState {
+        set,
+        replicas: by_ordinal(client, set, pods),
+        current,
+        update: history.latest.name(),
+    };
+    let stepped = if set.is_terminating() {
+        Ok(None)
+    } else {
+        step(client, &observed, &current_template).await
+    };
+
+    observed.replicas = by_ordinal(
+        client,
+        set,
+        client.caches.pods.owned_by(set.namespace(), set.uid()),
+    );
+    let mut new = set.clone();
+    let status = plan::status(&observed, history.collision_count);
+    let replicas: Vec<&Replica> = observed.replicas.values().collect();
+    let counts = [status.replicas, status.updated_replicas.unwrap_or(0)];
+    let is_rolled_out = counts == [set.spec.replicas.unwrap_or(1); 2];
+    let wait = Wait::for_replicas(&replicas).filter(|_| !is_rolled_out);
+    client.note_wait(queue, &set.key(), set, wait);
+    new.status = Some(status);
+    let in_use = |revision: &ControllerRevision| {
+        revision.name() == current || replicas.iter().any(|r| r.revision() == revision.name())
+    };
+    client
+        .finish_reconcile((set, &new), &history, in_use, &replicas, stepped)
+        .await
+}
+
+fn by_ordinal(client: &Client, set: &StatefulSet, pods: Vec<Arc<Pod>>) -> BTreeMap<i64, Replica> {
+    let caches = &client.caches;
+    let now = client.now();
+    let entry = |pod: Arc<Pod>| {
+        let ordinal = identity::ordinal(set, &pod)?;
+        Some((
+            ordinal,
+            Replica::new(caches, pod, set.spec.min_ready_seconds, now),
+        ))
+    };
+    pods.into_iter().filter_map(entry).collect()
+}
+
+/// Plans one step and carries it out.
+async fn step(client: &Client, observed: &ObservedState<'_>, current_template: &PodTemplateSpec) -> Outcome {
+    let set = observed.set;
+    let writer = Writer { client, set };
+    let plan = plan::plan(observed, client.now());
+    writer
+        .apply_retention_policy(&observed.replicas, plan.may_scale_down)
+        .await?;
+    let mut results = Vec::new();
+    for batch in plan.delete.chunks(BATCH) {
+        results.extend(join_all(batch.iter().map(|pod| writer.delete_pod(pod))).await);
     }
-
-    async fn reconcile(&self, key: Key) -> Outcome {
-        let client = &self.client;
-        let Some(set) = client.caches.stateful_sets.get_key(&key) else {
-            return Ok(None);
-        };
-        let set = &*set;
-        let is_member = |pod: &Pod| identity::ordinal(set, pod).is_some();
-        let pods = client.claim_selected(set, set.selector(), is_member).await?;
-        let Some(history) = client.sync_history(&self.queue, set).await? else {
-            return Ok(None);
-        };
-        let (current, current_template) = current_revision(set, &history);
-        let mut observed = ObservedState {
-            set,
-            replicas: self.by_ordinal(set, pods),
-            current,
-            update: history.latest.name(),
-        };
-        let stepped = if set.is_terminating() {
-            Ok(None)
-        } else {
-            self.step(&observed, &current_template).await
-        };
-
-        observed.replicas = self.by_ordinal(set, client.caches.pods.owned_by(set.namespace(), set.uid()));
-        let mut new = set.clone();
-        let status = plan::status(&observed, history.collision_count);
-        let replicas: Vec<&Replica> = observed.replicas.values().collect();
-        let counts = [status.replicas, status.updated_replicas.unwrap_or(0)];
-        let is_rolled_out = counts == [set.spec.replicas.unwrap_or(1); 2];
-        let wait = Wait::for_replicas(&replicas).filter(|_| !is_rolled_out);
-        client.note_wait(&self.queue, &key, set, wait);
-        new.status = Some(status);
-        let in_use = |revision: &ControllerRevision| {
-            revision.name() == current || replicas.iter().any(|r| r.revision() == revision.name())
-        };
-        client
-            .finish_reconcile((set, &new), &history, in_use, &replicas, stepped)
-            .await
-    }
-
-    fn by_ordinal(&self, set: &StatefulSet, pods: Vec<Arc<Pod>>) -> BTreeMap<i64, Replica> {
-        let caches = &self.client.caches;
-        let now = self.client.now();
-        let entry = |pod: Arc<Pod>| {
-            let ordinal = identity::ordinal(set, &pod)?;
-            Some((
-                ordinal,
-                Replica::new(caches, pod, set.spec.min_ready_seconds, now),
-            ))
-        };
-        pods.into_iter().filter_map(entry).collect()
-    }
-
-    /// Plans one step and carries it out.
-    async fn step(&self, observed: &ObservedState<'_>, current_template: &PodTemplateSpec) -> Outcome {
-        let set = observed.set;
-        let writer = Writer {
-            client: &self.client,
-            set,
-        };
-        let plan = plan::plan(observed, self.client.now());
-        writer
-            .apply_retention_policy(&observed.replicas, plan.may_scale_down)
-            .await?;
-        let mut results = Vec::new();
-        for batch in plan.delete.chunks(BATCH) {
-            results.extend(join_all(batch.iter().map(|pod| writer.delete_pod(pod))).await);
+    let new_pod = |&(ordinal, revision): &(i64, Revision)| match revision {
+        Revision::Current => identity::new_pod(set, ordinal, observed.current, current_template),
+        Revision::Update => identity::new_pod(set, ordinal, observed.update, set.template()),
+    };
+    for batch in plan.create.chunks(BATCH) {
+        let pods: Vec<Pod> = batch.iter().map(new_pod).collect();
+        results.extend(join_all(pods.iter().map(|pod| writer.create_pod(pod))).await);
+        // Quota or admission would refuse the next batch too.
+        if results.iter().any(Result::is_err) {
+            break;
         }
-        let new_pod = |&(ordinal, revision): &(i64, Revision)| match revision {
-            Revision::Current => identity::new_pod(set, ordinal, observed.current, current_template),
-            Revision::Update => identity::new_pod(set, ordinal, observed.update, set.template()),
-        };
-        for batch in plan.create.chunks(BATCH) {
-            let pods: Vec<Pod> = batch.iter().map(new_pod).collect();
-            results.extend(join_all(pods.iter().map(|pod| writer.create_pod(pod))).await);
-            // Quota or admission would refuse the next batch too.
-            if results.iter().any(Result::is_err) {
-                break;
-            }
-        }
-        results.push(writer.repair(&observed.replicas).await);
-        results
-            .into_iter()
-            .collect::<Result<(), _>>()
-            .map(|()| plan.again)
     }
+    results.push(writer.repair(&observed.replicas).await);
+    results
+        .into_iter()
+        .collect::<Result<(), _>>()
+        .map(|()| plan.again)
 }
 
 /// The name and template of `status.currentRevision`, or of the latest revision if that one is gone.
