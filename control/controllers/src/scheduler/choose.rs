@@ -7,13 +7,13 @@ use rand::seq::IndexedRandom as _;
 use skiff_protocol::sleep::{CONDITION, FOOTPRINT, Footprint, Reason::Waking};
 
 use super::{
-    filter::{PodContext, Reason, named_nodes},
+    filter::{Cause, PodContext, Reason, named_nodes},
     message::{self, NO_NODES, NOT_HELPFUL, Tally},
     preemption::{Candidate, NO_VICTIMS, Preemption, is_leaving},
     reservations::Assignment,
     score::{Group, score},
     snapshot::{NodeState, priority},
-    volumes::{ClaimError, PodVolumes, depends_on_storage},
+    volumes::{ClaimError, PodVolumes},
     work::Work,
 };
 use crate::machinery::{Object, selector};
@@ -34,6 +34,8 @@ pub struct Refusal {
     pub message: String,
     /// Whether a new or changed volume or class may help.
     pub awaits_storage: bool,
+    /// The extended resources of which some node has too little.
+    pub lacking_resources: BTreeSet<String>,
     /// The pod's nominated node from now on.
     pub nominated: Option<String>,
     /// Pods to preempt on that node.
@@ -46,6 +48,9 @@ type RefusedNode<'a> = (&'a Node, &'a NodeState, Vec<Reason>);
 impl Work {
     /// Finds the best node for a pod.
     pub fn choose(&self, pod: &Pod) -> Result<Choice, Refusal> {
+        if self.snapshot.existing().next().is_none() {
+            return Err(without_nodes());
+        }
         let caches = &*self.client.caches;
         let volumes = PodVolumes::new(pod, caches, &self.snapshot, &self.reservations);
         let volumes = volumes.map_err(|error| self.refuse_claim(&error))?;
@@ -111,12 +116,10 @@ impl Work {
             let is_waking = conditions
                 .any(|one| one.type_ == CONDITION && (one.status == "True" || one.reason == Waking.as_str()));
             let selects = selector::matches_map(service.spec.as_ref()?.selector.as_ref()?, pod.labels());
-            Footprint::parse(
-                service
-                    .annotations()
-                    .get(FOOTPRINT)
-                    .filter(|_| is_waking && selects)?,
-            )
+            if !is_waking || !selects {
+                return None;
+            }
+            Footprint::parse(service.annotations().get(FOOTPRINT)?)
         });
         footprints.flat_map(|footprint| footprint.nodes).collect()
     }
@@ -143,9 +146,6 @@ impl Work {
 
     fn refuse_claim(&self, error: &ClaimError) -> Refusal {
         let total = self.snapshot.existing().count();
-        if total == 0 {
-            return without_nodes();
-        }
         let why = message::unavailable(total, &error.to_string());
         let preemption = message::unavailable(total, &format!("{total} {NOT_HELPFUL}"));
         Refusal {
@@ -163,9 +163,6 @@ impl Work {
 
     fn refuse(&self, wanted: &PodContext<'_>, refused: &[RefusedNode<'_>]) -> Refusal {
         let total = self.snapshot.existing().count();
-        if total == 0 {
-            return without_nodes();
-        }
         let reasons = || refused.iter().flat_map(|(_, _, reasons)| reasons);
         let mut tally = Tally::default();
         reasons().for_each(|reason| tally.add(&reason.text, 1));
@@ -175,9 +172,17 @@ impl Work {
         );
         let mut refusal = Refusal {
             message: tally.summary(total),
-            awaits_storage: reasons().any(depends_on_storage),
             ..Refusal::default()
         };
+        for reason in reasons() {
+            match &reason.cause {
+                Cause::Storage => refusal.awaits_storage = true,
+                Cause::ExtendedResource(name) => {
+                    refusal.lacking_resources.insert(name.clone());
+                }
+                Cause::Other => {}
+            }
+        }
         let crowded = refused
             .iter()
             .filter(|(_, _, reasons)| reasons.iter().all(|r| r.is_room));

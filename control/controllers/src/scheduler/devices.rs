@@ -1,5 +1,7 @@
 //! Tells a pending pod why a node cannot allocate the devices that it has.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::core::v1::Pod;
 use skiff_protocol::names::device_defects;
 
@@ -7,17 +9,9 @@ use super::work::Work;
 use crate::machinery::Severity;
 
 impl Work {
-    /// Warns a pod of each extended resource that its `refusal` names, and of which a node has unusable
-    /// devices.
-    pub(super) fn explain_missing_devices(&self, pod: &Pod, refusal: &str) {
-        // The part about preemption repeats the reasons.
-        let refusal = refusal.split(" preemption:").next().unwrap_or_default();
-        for rest in refusal.split("Insufficient ").skip(1) {
-            let word = rest.split(' ').next().unwrap_or_default();
-            let resource = word.trim_end_matches([',', '.']);
-            if !resource.contains('/') {
-                continue;
-            }
+    /// Warns a pod of each of the extended `resources` of which a node has unusable devices.
+    pub(super) fn explain_missing_devices(&self, pod: &Pod, resources: &BTreeSet<String>) {
+        for resource in resources {
             let message = self.snapshot.existing().find_map(|(node, _)| {
                 let name = node.metadata.name.as_deref()?;
                 device_defects::explain(name, node.metadata.annotations.as_ref(), resource)

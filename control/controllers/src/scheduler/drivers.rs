@@ -14,9 +14,9 @@ use crate::{
     storage::{csi::VolumeId, volume::matching},
 };
 
-pub const TOO_MANY_VOLUMES: &str = "node(s) exceed max volume count";
+const TOO_MANY_VOLUMES: &str = "node(s) exceed max volume count";
 /// The end of a reason that starts with the driver's name.
-pub const NOT_INSTALLED: &str = "CSI driver is not installed on the node";
+const NOT_INSTALLED: &str = "CSI driver is not installed on the node";
 
 /// Hypothetical changes to the volumes of a node.
 #[derive(Clone, Default)]

@@ -27,6 +27,17 @@ pub struct Reason {
     pub text: String,
     /// Whether freeing room on the node would help.
     pub is_room: bool,
+    pub cause: Cause,
+}
+
+/// The subject of a [`Reason`], where the scheduler acts on it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// A new or changed volume, class or object of a CSI driver may remove the reason.
+    Storage,
+    /// The node has too little of this extended resource.
+    ExtendedResource(String),
+    Other,
 }
 
 /// Builds a reason that no preemption removes.
@@ -34,6 +45,7 @@ pub fn unresolvable(text: impl Into<String>) -> Vec<Reason> {
     vec![Reason {
         text: text.into(),
         is_room: false,
+        cause: Cause::Other,
     }]
 }
 
@@ -42,7 +54,15 @@ pub fn resolvable(text: impl Into<String>) -> Vec<Reason> {
     vec![Reason {
         text: text.into(),
         is_room: true,
+        cause: Cause::Other,
     }]
+}
+
+fn caused_by_storage(mut reasons: Vec<Reason>) -> Vec<Reason> {
+    for reason in &mut reasons {
+        reason.cause = Cause::Storage;
+    }
+    reasons
 }
 
 /// A pod to place, with the state that is computed once for all nodes.
@@ -95,7 +115,7 @@ impl<'a> PodContext<'a> {
     pub fn fits(&self, node: &Node, state: &NodeState) -> Result<(), Vec<Reason>> {
         self.fits_ignoring_pods(node, state)?;
         self.fits_among_pods(node, state, &Delta::default())?;
-        self.volumes.assign(node).map(drop)
+        self.volumes.assign(node).map(drop).map_err(caused_by_storage)
     }
 
     /// Checks the rules about other pods after `delta`, with and without the pods of at least its priority
@@ -116,7 +136,9 @@ impl<'a> PodContext<'a> {
             self.ports_free(state, delta)?;
             self.resources_free(state, delta)?;
             self.volumes.check_exclusive(delta.claim_users)?;
-            self.drivers.check(node.name(), state, &delta.volumes)?;
+            self.drivers
+                .check(node.name(), state, &delta.volumes)
+                .map_err(caused_by_storage)?;
             self.topology.check_spread(node, &delta.topology)?;
             self.topology.check_affinity(node, &delta.topology)
         })
@@ -201,15 +223,20 @@ impl<'a> PodContext<'a> {
         if count + delta.pods >= state.max_pods {
             reasons.extend(resolvable("Too many pods"));
         }
-        let mut check = |name: &str, of: &dyn Fn(&Amounts) -> i64| {
-            let wanted = of(&self.requests);
-            let allocatable = of(&state.allocatable);
-            let used = of(&state.used).saturating_add(of(&delta.requests));
+        let mut check = |name: &str, amount: &dyn Fn(&Amounts) -> i64| {
+            let wanted = amount(&self.requests);
+            let allocatable = amount(&state.allocatable);
+            let used = amount(&state.used).saturating_add(amount(&delta.requests));
             if wanted > 0 && wanted > allocatable.saturating_sub(used) {
-                let is_room = wanted <= allocatable;
+                let cause = if name.contains('/') {
+                    Cause::ExtendedResource(name.to_owned())
+                } else {
+                    Cause::Other
+                };
                 reasons.push(Reason {
                     text: format!("Insufficient {name}"),
-                    is_room,
+                    is_room: wanted <= allocatable,
+                    cause,
                 });
             }
         };

@@ -10,7 +10,6 @@ use k8s_openapi::api::{
 use skiff_resources::quantity::Quantity;
 
 use super::{
-    drivers::{NOT_INSTALLED, TOO_MANY_VOLUMES},
     filter::{Reason, matches_term, resolvable, unresolvable},
     reservations::{Assignment, Reservations},
     snapshot::{PlacedPod, Snapshot},
@@ -64,22 +63,6 @@ pub enum ClaimError {
         /// The claim's class may yet be created with `WaitForFirstConsumer`.
         is_class_missing: bool,
     },
-}
-
-/// Whether a new or changed volume, class or object of a CSI driver may remove this reason.
-/// The texts are the constants that the reasons are built from, so they cannot drift apart.
-pub fn depends_on_storage(reason: &Reason) -> bool {
-    [
-        NODE_CONFLICT,
-        ZONE_CONFLICT,
-        NO_VOLUME,
-        NO_SPACE,
-        VOLUME_MISSING,
-        TOO_MANY_VOLUMES,
-        NOT_INSTALLED,
-    ]
-    .iter()
-    .any(|text| reason.text.ends_with(text))
 }
 
 /// A pod's claims, resolved once for all nodes.

@@ -223,7 +223,7 @@ impl Work {
             }
             self.nominations.set(&pod, node);
         }
-        self.explain_missing_devices(&pod, &refusal.message);
+        self.explain_missing_devices(&pod, &refusal.lacking_resources);
         self.pending.park(pod.uid(), refusal.awaits_storage, now);
         let mut victims = Vec::new();
         for victim in refusal.victims {
