@@ -205,17 +205,12 @@ impl LogDisk for Log {
         let Some(bytes) = self.engine.get(GROUP, BASE) else {
             return Ok(None);
         };
-        if bytes.len() < 16 {
+        let [index, term, ..] = *bytes.as_chunks::<8>().0 else {
             return Err(LogError::Damaged("the base record is too short".into()));
-        }
-        let number = |at: usize| {
-            let mut raw = [0; 8];
-            raw.copy_from_slice(&bytes[at..at + 8]);
-            u64::from_le_bytes(raw)
         };
         Ok(Some(Position {
-            index: number(0),
-            term: number(8),
+            index: u64::from_le_bytes(index),
+            term: u64::from_le_bytes(term),
             members: bytes[16..].to_vec(),
         }))
     }

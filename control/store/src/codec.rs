@@ -5,6 +5,7 @@
 //! must never guess at an entry that it does not understand, since all members must apply alike.
 
 use bytes::{Buf, BufMut, Bytes};
+use prost::encoding::{decode_varint, encode_varint};
 
 use crate::{Compare, Entry, Event, Op, Txn, Value};
 
@@ -21,28 +22,12 @@ pub(crate) enum DecodeError {
     Damaged,
 }
 
-pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.put_u8(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.put_u8(number as u8);
+pub(crate) fn put_number(out: &mut Vec<u8>, number: u64) {
+    encode_varint(number, out);
 }
 
 pub(crate) fn number(from: &mut Bytes) -> Result<u64, DecodeError> {
-    let mut number = 0u64;
-    for shift in (0..64).step_by(7) {
-        let byte = byte(from)?;
-        let bits = u64::from(byte & 0x7f);
-        if shift == 63 && bits > 1 {
-            return Err(DecodeError::Damaged);
-        }
-        number |= bits << shift;
-        if byte & 0x80 == 0 {
-            return Ok(number);
-        }
-    }
-    Err(DecodeError::Damaged)
+    decode_varint(from).map_err(|_| DecodeError::Damaged)
 }
 
 fn byte(from: &mut Bytes) -> Result<u8, DecodeError> {

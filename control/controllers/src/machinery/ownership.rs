@@ -87,9 +87,8 @@ impl Client {
                 .owner_references
                 .get_or_insert_default()
                 .push(owner.controller_reference());
-            if let Some(finalizer) = claims.finalizer.filter(|name| !object.has_finalizer(name)) {
-                let finalizers = new.metadata_mut().finalizers.get_or_insert_default();
-                finalizers.push(finalizer.into());
+            if let Some(finalizer) = claims.finalizer {
+                new.set_finalizer(finalizer, true);
             }
             match self.patch(&*object, &new, "").await {
                 Ok(Some(adopted)) => owned.push(adopted),

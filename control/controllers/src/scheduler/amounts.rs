@@ -6,7 +6,10 @@ use k8s_openapi::{
     api::core::v1::{Container, ContainerStatus, Pod, ResourceRequirements},
     apimachinery::pkg::api::resource::Quantity,
 };
-use skiff_objects::{Conditions as _, pod_resources};
+use skiff_objects::{
+    Conditions as _,
+    pod_resources::{self, Amount},
+};
 
 use crate::machinery::pods;
 
@@ -53,16 +56,8 @@ impl Amounts {
         amounts
     }
 
-    pub fn add(&mut self, other: &Self) {
-        self.combine(other, i64::saturating_add);
-    }
-
     pub fn subtract(&mut self, other: &Self) {
         self.combine(other, i64::saturating_sub);
-    }
-
-    fn max(&mut self, other: &Self) {
-        self.combine(other, i64::max);
     }
 
     fn combine(&mut self, other: &Self, f: fn(i64, i64) -> i64) {
@@ -95,7 +90,7 @@ impl Amounts {
     }
 }
 
-impl pod_resources::Amount for Amounts {
+impl Amount for Amounts {
     const ZERO: Self = Self {
         cpu_milli: 0,
         memory: 0,
@@ -108,7 +103,7 @@ impl pod_resources::Amount for Amounts {
     }
 
     fn raise(&mut self, other: &Self) {
-        self.max(other);
+        self.combine(other, i64::max);
     }
 }
 
@@ -128,7 +123,7 @@ pub fn requests(pod: &Pod) -> Amounts {
         match own_status.and_then(allocated) {
             // The node never grants an infeasible resize, so it needs no room.
             Some(allocated) if is_infeasible => amounts = allocated,
-            Some(allocated) => amounts.max(&allocated),
+            Some(allocated) => amounts.raise(&allocated),
             None => {}
         }
         amounts
@@ -136,12 +131,12 @@ pub fn requests(pod: &Pod) -> Amounts {
     let mut running = pod_resources::total(spec, of_container);
     if let Some(list) = spec.resources.as_ref().and_then(|r| r.requests.as_ref()) {
         let mut whole = Amounts::of(status.and_then(|s| s.allocated_resources.as_ref()));
-        whole.max(&requested(status.and_then(|s| s.resources.as_ref())));
+        whole.raise(&requested(status.and_then(|s| s.resources.as_ref())));
         if is_infeasible {
             // The status lacks a request that the resize adds.
-            whole.max(&running);
+            whole.raise(&running);
         } else {
-            whole.max(&Amounts::of(Some(list)));
+            whole.raise(&Amounts::of(Some(list)));
         }
         if list.contains_key("cpu") {
             running.cpu_milli = whole.cpu_milli;
@@ -173,7 +168,7 @@ fn allocated(status: &ContainerStatus) -> Option<Amounts> {
         return None;
     }
     let mut amounts = Amounts::of(status.allocated_resources.as_ref());
-    amounts.max(&requested(status.resources.as_ref()));
+    amounts.raise(&requested(status.resources.as_ref()));
     Some(amounts)
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{
     Node, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Taint, Toleration,
 };
-use skiff_objects::NodeFacts as _;
+use skiff_objects::{NodeFacts as _, pod_resources::Amount as _};
 
 use super::{
     amounts::{Amounts, requests},

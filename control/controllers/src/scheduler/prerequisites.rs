@@ -3,20 +3,19 @@
 
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::LabelSelector};
 
+use super::topology::{is_required, required_affinity};
 use crate::machinery::{Object, selector};
 
 /// Returns the selectors of a pod's prerequisites, each with whether it may match in other namespaces.
 fn selectors(pod: &Pod) -> impl Iterator<Item = (&LabelSelector, bool)> {
     let spec = pod.spec.as_ref();
-    let affinity = spec.and_then(|s| s.affinity.as_ref()?.pod_affinity.as_ref());
-    let terms = affinity.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
-    let terms = terms.into_iter().flatten().filter_map(|term| {
+    let terms = required_affinity(pod).iter().filter_map(|term| {
         let elsewhere = term.namespaces.is_some() || term.namespace_selector.is_some();
         Some((term.label_selector.as_ref()?, elsewhere))
     });
     let constraints = spec.and_then(|s| s.topology_spread_constraints.as_ref());
     let constraints = constraints.into_iter().flatten();
-    let strict = constraints.filter(|c| c.when_unsatisfiable != "ScheduleAnyway");
+    let strict = constraints.filter(|c| is_required(c));
     terms.chain(strict.filter_map(|c| Some((c.label_selector.as_ref()?, false))))
 }
 

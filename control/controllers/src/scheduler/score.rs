@@ -68,9 +68,7 @@ pub fn score(
             }
         }
     };
-    add(-SPREAD, &|node, _| {
-        wanted.topology.spread_count(node).unwrap_or(0)
-    });
+    add(-SPREAD, &|node, _| wanted.topology.spread_count(node));
     add(-SPREAD, &|_, state| group.count(wanted.pod, state));
     add(POD_AFFINITY, &|node, _| wanted.topology.preference(node));
     add(NODE_AFFINITY, &|node, _| node_preference(wanted, node));

@@ -9,7 +9,7 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use skiff_objects::{NodeFacts as _, PodFacts as _};
+use skiff_objects::{NodeFacts as _, PodFacts as _, pod_resources::Amount as _};
 
 use super::amounts::{Amounts, requests};
 use crate::{

@@ -141,7 +141,7 @@ fn domain(key: &str, node: &Node) -> Option<Domain> {
         .map(|value| (key.to_owned(), value.clone()))
 }
 
-fn required_affinity(pod: &Pod) -> &[PodAffinityTerm] {
+pub(super) fn required_affinity(pod: &Pod) -> &[PodAffinityTerm] {
     let rules = pod
         .spec
         .as_ref()
@@ -336,16 +336,15 @@ impl<'a> Topology<'a> {
             .sum()
     }
 
-    /// Returns the number of matching pods in a node's domains of the preferred spread constraints; `None`
-    /// without such constraints.
-    pub fn spread_count(&self, node: &Node) -> Option<i64> {
+    /// Returns the number of matching pods in a node's domains of the preferred spread constraints.
+    pub fn spread_count(&self, node: &Node) -> i64 {
         let soft = self.spread.iter().filter(|s| !s.is_required);
         let counts = soft.map(|s| {
             let value = node.labels().get(&s.constraint.topology_key);
             // A node without the label is in no domain, and ranks last.
             value.map_or(i64::from(i32::MAX), |v| s.counts.get(v).copied().unwrap_or(0))
         });
-        counts.fold(None, |sum: Option<i64>, n| Some(sum.unwrap_or(0) + n))
+        counts.sum()
     }
 }
 
@@ -362,7 +361,7 @@ impl Spread<'_> {
     }
 }
 
-fn is_required(constraint: &TopologySpreadConstraint) -> bool {
+pub(super) fn is_required(constraint: &TopologySpreadConstraint) -> bool {
     constraint.when_unsatisfiable != "ScheduleAnyway"
 }
 

@@ -121,10 +121,7 @@ impl Controller {
             && volume.labels().get(NODE_LABEL).is_some_and(|node| node == NAME)
         {
             let mut new = (*volume).clone();
-            new.metadata
-                .finalizers
-                .get_or_insert_default()
-                .retain(|name| name != FINALIZER);
+            new.set_finalizer(FINALIZER, false);
             self.client.patch_if_exists(&*volume, &new, "").await?;
         }
         Ok(None)

@@ -404,16 +404,11 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
     }
 
     fn publish_members(&mut self) {
-        let members = self.raw.store().members();
-        let mut others: Vec<u64> = [&members.voters, &members.learners, &members.voters_outgoing]
-            .into_iter()
-            .flatten()
-            .copied()
-            .filter(|&id| id != self.member)
-            .collect();
+        let members = Members::from(self.raw.store().members());
+        let mut others: Vec<u64> = members.all().filter(|&id| id != self.member).collect();
         others.sort_unstable();
         others.dedup();
-        self.shared.members.send_replace(Members::from(members));
+        self.shared.members.send_replace(members);
         self.outputs.push(Output::Members(others));
     }
 

@@ -5,33 +5,35 @@ use std::sync::Arc;
 
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 
-use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Worker, selector};
+use crate::machinery::{self, Client, Object, Outcome, Queue, Worker, selector};
+
+/// The only key.
+const ALL: &str = "all";
 
 pub struct Controller {
     client: Client,
-    queue: Arc<Queue<Key>>,
+    queue: Arc<Queue<&'static str>>,
 }
 
 impl machinery::Controller for Controller {
     async fn run(&self, worker: &Worker) {
         worker
-            .process(&self.queue, 1, || vec![all()], |_| self.reconcile())
+            .process(&self.queue, 1, || vec![ALL], |_| self.reconcile())
             .await;
     }
 }
 
 impl Controller {
     pub fn new(client: Client) -> Self {
-        let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
+        let queue: Arc<Queue<&'static str>> = Arc::new(Queue::default());
         let q = queue.clone();
         // Any role may aggregate any other, so one reconcile covers all roles.
-        client.caches.cluster_roles.listen(move |_, _| q.add(all()));
+        client.caches.cluster_roles.listen(move |_, _| q.add(ALL));
         Self { client, queue }
     }
 
     async fn reconcile(&self) -> Outcome {
-        let mut roles = self.client.caches.cluster_roles.all();
-        roles.sort_unstable_by(|a, b| a.name().cmp(b.name()));
+        let roles = self.client.caches.cluster_roles.all();
         for role in &roles {
             if let Some(rules) = outdated(role, &roles) {
                 let new = ClusterRole {
@@ -43,11 +45,6 @@ impl Controller {
         }
         Ok(None)
     }
-}
-
-/// The only key.
-fn all() -> Key {
-    Key::new("", "all")
 }
 
 /// Returns the aggregated rules of a role, if they differ from its `rules`. Nested aggregation follows with

@@ -15,6 +15,8 @@ use k8s_openapi::api::core::v1::Node;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use crate::machinery::Object as _;
+
 const NORMAL: Duration = Duration::from_secs(10);
 const SLOW: Duration = Duration::from_secs(100);
 const UNHEALTHY_PERCENT: usize = 55;
@@ -85,7 +87,7 @@ impl Limiter {
     /// Takes all nodes, each with whether it is healthy.
     pub fn count<'a>(&mut self, nodes: impl Iterator<Item = (&'a Node, bool)>, now: Instant) {
         let mut counts: HashMap<ZoneName, Count> = HashMap::new();
-        for (node, is_healthy) in nodes.filter(|(node, _)| label(node, EXCLUDED).is_none()) {
+        for (node, is_healthy) in nodes.filter(|(node, _)| !node.labels().contains_key(EXCLUDED)) {
             let count = counts.entry(zone(node)).or_default();
             count.all += 1;
             count.unhealthy += usize::from(!is_healthy);
@@ -143,10 +145,6 @@ impl Limiter {
     }
 }
 
-fn label<'a>(node: &'a Node, key: &str) -> Option<&'a String> {
-    node.metadata.labels.as_ref()?.get(key)
-}
-
 /// Returns the node's region and zone. A deprecated label comes first. Source: `GetZoneKey` in Kubernetes.
 fn zone(node: &Node) -> ZoneName {
     [
@@ -160,7 +158,7 @@ fn zone(node: &Node) -> ZoneName {
         ],
     ]
     .map(|keys| {
-        let value = keys.into_iter().find_map(|key| label(node, key));
+        let value = keys.into_iter().find_map(|key| node.labels().get(key));
         value.cloned().unwrap_or_default()
     })
 }

@@ -11,7 +11,7 @@ mod tests;
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use k8s_openapi::{
-    api::core::v1::Node,
+    api::core::v1::{Namespace, Node},
     apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, Time},
 };
 use parking_lot::Mutex;
@@ -83,10 +83,9 @@ impl Controller {
             }
         });
         let q = queue.clone();
-        let caches = Arc::downgrade(&client.caches);
-        client.caches.namespaces.listen(move |_, new| {
+        client.caches.listen::<Namespace>(move |caches, _, new| {
             if new.is_some_and(|namespace| namespace.name() == ranges::NAMESPACE) {
-                let nodes = caches.upgrade().map(|c| c.nodes.all()).unwrap_or_default();
+                let nodes = caches.nodes.all();
                 nodes
                     .iter()
                     .filter(|n| lacks_cidr(n))

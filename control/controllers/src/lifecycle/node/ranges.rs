@@ -8,6 +8,8 @@ use std::{fmt, ops::RangeInclusive};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use k8s_openapi::api::core::v1::Namespace;
 use serde::{Deserialize, Serialize};
+
+use crate::machinery::Object as _;
 pub use skiff_protocol::names::pod_ranges::{ANNOTATION, NAMESPACE};
 
 /// The prefix length of a node's IPv4 range, unless another is chosen.
@@ -193,11 +195,7 @@ pub(crate) fn check_ordinary(networks: &[IpNet]) -> Result<(), Error> {
 /// # Errors
 /// If it is not such a list.
 pub fn added(namespace: &Namespace) -> Result<Vec<PodRange>, Error> {
-    let text = namespace
-        .metadata
-        .annotations
-        .as_ref()
-        .and_then(|all| all.get(ANNOTATION));
+    let text = namespace.annotations().get(ANNOTATION);
     text.map_or(Ok(Vec::new()), |text| {
         serde_json::from_str(text).map_err(Error::Annotation)
     })

@@ -2,17 +2,13 @@
 
 use std::{collections::HashSet, sync::Arc};
 
-use k8s_openapi::{
-    api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service},
-    apimachinery::pkg::apis::meta::v1::ObjectMeta,
-};
+use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
 use parking_lot::Mutex;
 use skiff_objects::ServiceFacts as _;
 
 use super::{
     backends::{self, Backend, Port},
-    listen, pods_of, selector_of,
-    slices::HEADLESS,
+    listen, pods_of, selector_of, slices,
     trigger::{Triggers, annotate},
 };
 use crate::{
@@ -162,23 +158,11 @@ fn plan(service: &Service, backends: &[Backend], existing: Option<&Endpoints>) -
     };
     let subsets: Vec<EndpointSubset> = backends::by_ports(by_address).into_iter().map(subset).collect();
 
-    let mut labels = service.labels().clone();
+    let mut labels = slices::inherited_labels(service);
     labels.insert(MANAGED_BY.into(), MANAGER.into());
-    labels.remove(HEADLESS);
-    if headless {
-        labels.insert(HEADLESS.into(), String::new());
-    }
-    let mut new = match existing {
-        Some(existing) => existing.clone(),
-        None => Endpoints {
-            metadata: ObjectMeta {
-                name: service.metadata.name.clone(),
-                namespace: service.metadata.namespace.clone(),
-                ..ObjectMeta::default()
-            },
-            subsets: None,
-        },
-    };
+    let mut new = existing.cloned().unwrap_or_default();
+    new.metadata.name.clone_from(&service.metadata.name);
+    new.metadata.namespace.clone_from(&service.metadata.namespace);
     new.metadata.labels = Some(labels);
     new.subsets = Some(subsets);
     let annotations = new.metadata.annotations.get_or_insert_default();

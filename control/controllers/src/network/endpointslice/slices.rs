@@ -56,12 +56,21 @@ pub fn plan(service: &Service, backends: &[Backend], existing: Vec<Arc<EndpointS
             groups.insert((family, Vec::new()), Vec::new());
         }
     }
+    arrange(
+        &common(service, MANAGER, inherited_labels(service)),
+        groups,
+        existing,
+    )
+}
+
+/// Returns the labels that a Service passes on to its slices and its Endpoints.
+pub fn inherited_labels(service: &Service) -> Labels {
     let mut labels = service.labels().clone();
     labels.remove(HEADLESS);
     if service.is_headless() {
         labels.insert(HEADLESS.into(), String::new());
     }
-    arrange(&common(service, MANAGER, labels), groups, existing)
+    labels
 }
 
 /// Builds the metadata of a Service's slices. `owner` has the Service's name, and its deletion deletes them.

@@ -63,19 +63,14 @@ impl Triggers {
 
 /// Sets or removes the trigger time annotation.
 pub fn annotate(metadata: &mut ObjectMeta, trigger: Option<Timestamp>) {
-    match trigger {
-        Some(time) => {
-            let annotations = metadata.annotations.get_or_insert_default();
-            annotations.insert(
-                LAST_CHANGE.into(),
-                time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
-            );
-        }
-        None => {
-            if let Some(annotations) = &mut metadata.annotations {
-                annotations.remove(LAST_CHANGE);
-            }
-        }
+    if let Some(time) = trigger {
+        let text = time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+        metadata
+            .annotations
+            .get_or_insert_default()
+            .insert(LAST_CHANGE.into(), text);
+    } else if let Some(annotations) = &mut metadata.annotations {
+        annotations.remove(LAST_CHANGE);
     }
 }
 

@@ -231,9 +231,8 @@ impl Controller {
                 set_ingress(&mut status, choice.iter().map(status::pool_ingress).collect());
             }
             None => {
-                let mut slices = caches.endpoint_slices.in_namespace(service.namespace());
-                slices.retain(|s| {
-                    s.labels()
+                let slices = caches.endpoint_slices.labelled(service.namespace(), |labels| {
+                    labels
                         .get(SERVICE_NAME)
                         .is_some_and(|name| name == service.name())
                 });

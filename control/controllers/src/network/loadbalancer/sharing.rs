@@ -21,7 +21,7 @@ use skiff_protocol::{
     gateway::SERVICE_ANNOTATION, ingress::claims::SHARED_WITH_ANNOTATION, names::load_balancer::FROM_POOL,
 };
 
-use super::{is_local, pool};
+use super::{is_local, pool, status::stored};
 use crate::{machinery::Object, network::sleep::service::sleep_after};
 
 /// The reason of a guest's condition [`FROM_POOL`].
@@ -65,8 +65,7 @@ pub(super) struct Tenure {
 impl Tenure {
     /// Reads the tenure from a Service's status. Without the condition [`FROM_POOL`], it counts from `now`.
     pub fn of(service: &Arc<Service>, now: Timestamp) -> Option<Self> {
-        let mut conditions = service.status.as_ref()?.conditions.iter().flatten();
-        let condition = conditions.find(|known| known.type_ == FROM_POOL && known.status == "True");
+        let condition = stored(service, FROM_POOL, "True");
         let granted = |statuses: &Vec<PortStatus>| {
             let granted = statuses.iter().filter(|status| status.error.is_none());
             let port = |status: &PortStatus| Port {

@@ -129,7 +129,7 @@ impl Planner<'_> {
     /// Old sets with replicas, oldest first.
     fn active_old(&self) -> Vec<usize> {
         let mut old: Vec<usize> = self.active().filter(|i| Some(*i) != self.newest).collect();
-        old.sort_by(|a, b| rollout::oldest_first(&self.work[*a].new, &self.work[*b].new));
+        old.sort_by_key(|i| revision::age(&self.work[*i].new));
         old
     }
 
@@ -166,7 +166,7 @@ impl Planner<'_> {
         let newest = self.newest;
         let others = self.work.iter().enumerate().filter(|(i, _)| Some(*i) != newest);
         let next = others.map(|(_, w)| revision::of(&w.new)).max().unwrap_or(0) + 1;
-        let said = match newest {
+        let progress = match newest {
             Some(index) => {
                 let work = &mut self.work[index];
                 revision::annotate_newest(&self.deployment, &mut work.new, next);
@@ -193,7 +193,7 @@ impl Planner<'_> {
         };
         let Some(index) = self.newest else { return };
         let set = &self.work[index].new;
-        if let Some((reason, text)) = said
+        if let Some((reason, text)) = progress
             && status::has_deadline(&self.deployment)
         {
             let message = format!("{text} {:?}", set.name());
@@ -213,10 +213,9 @@ impl Planner<'_> {
     fn scale_all(&mut self) {
         let active: Vec<usize> = self.active().collect();
         let only = match active[..] {
-            [] => self.newest.or_else(|| {
-                (0..self.work.len())
-                    .max_by(|a, b| rollout::oldest_first(&self.work[*a].new, &self.work[*b].new))
-            }),
+            [] => self
+                .newest
+                .or_else(|| (0..self.work.len()).max_by_key(|i| revision::age(&self.work[*i].new))),
             [one] => Some(one),
             _ => None,
         };
@@ -296,8 +295,7 @@ impl Planner<'_> {
         for &index in &old {
             let take = self.size(index).min(spare);
             if take > 0 {
-                let from = self.size(index);
-                self.resize(index, from - take);
+                self.resize(index, self.size(index) - take);
                 spare -= take;
                 shrunk = true;
             }
@@ -347,12 +345,7 @@ impl Planner<'_> {
 
     /// Drops old, empty sets beyond the history limit, lowest revisions first.
     fn clean_up(&mut self) {
-        let Some(limit) = self
-            .deployment
-            .spec
-            .revision_history_limit
-            .filter(|l| *l != i32::MAX)
-        else {
+        let Some(limit) = self.deployment.spec.revision_history_limit else {
             return;
         };
         let old = self
@@ -362,7 +355,7 @@ impl Planner<'_> {
             .filter(|(i, w)| Some(*i) != self.newest && !w.new.is_terminating());
         let mut old: Vec<&Work> = old.map(|(_, w)| w).collect();
         let excess = old.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
-        old.sort_by_key(|w| Reverse((revision::of(&w.new), revision::age(&w.new))));
+        old.sort_by_key(|&w| Reverse((revision::of(&w.new), revision::age(&w.new))));
         let settled = |set: &ReplicaSet| {
             let status = set.status.clone().unwrap_or_default();
             status.replicas == 0
@@ -381,9 +374,9 @@ impl Planner<'_> {
     fn finish(mut self) -> Plan {
         let sets: Vec<&ReplicaSet> = self.work.iter().map(|w| &w.new).collect();
         let newest = self.newest.map(|i| &self.work[i].new);
-        let mut with_said = self.deployment.clone();
-        with_said.status = Some(self.status);
-        let mut status = status::calculate(&with_said, &sets, newest, self.now);
+        let mut with_conditions = self.deployment.clone();
+        with_conditions.status = Some(self.status);
+        let mut status = status::calculate(&with_conditions, &sets, newest, self.now);
         let rolling = !self.deployment.is_terminating() && self.deployment.spec.paused != Some(true);
         let again = if rolling {
             status::progress(&self.deployment, &sets, newest, &mut status, self.now)

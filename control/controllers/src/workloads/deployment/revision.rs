@@ -77,23 +77,20 @@ pub fn newest_template<'a>(
     let fitting = sets
         .iter()
         .filter(|s| same_template(s.spec.template.as_ref(), &deployment.spec.template));
-    fitting.min_by_key(|s| (Reverse(of(s)), age(s)))
+    fitting.min_by_key(|&s| (Reverse(number(s)), age(s)))
 }
 
 /// Sorts oldest first.
-pub fn age(set: &ReplicaSet) -> (Option<jiff::Timestamp>, String) {
-    (
-        set.metadata.creation_timestamp.as_ref().map(|t| t.0),
-        set.name().to_owned(),
-    )
+pub fn age(set: &ReplicaSet) -> (Option<jiff::Timestamp>, &str) {
+    (set.created_at(), set.name())
 }
 
 /// The revision a ReplicaSet is at; 0 without a readable one.
-pub fn of(set: &ReplicaSet) -> i64 {
-    number(set.annotations().get(REVISION))
+pub fn number(set: &ReplicaSet) -> i64 {
+    parse_number(set.annotations().get(REVISION))
 }
 
-fn number(text: Option<&String>) -> i64 {
+fn parse_number(text: Option<&String>) -> i64 {
     text.and_then(|t| t.parse().ok()).unwrap_or(0)
 }
 
@@ -111,7 +108,7 @@ pub fn annotate_newest(deployment: &Deployment, set: &mut ReplicaSet, revision: 
         .filter(|(k, _)| !OWN.contains(&k.as_str()));
     annotations.extend(inherited.map(|(k, v)| (k.clone(), v.clone())));
     let before = annotations.get(REVISION).cloned();
-    if number(before.as_ref()) < revision {
+    if parse_number(before.as_ref()) < revision {
         annotations.insert(REVISION.into(), revision.to_string());
         if let Some(before) = before {
             // The template is used again after others: a rollback.

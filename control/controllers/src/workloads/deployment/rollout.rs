@@ -24,8 +24,11 @@ pub fn is_recreate(deployment: &Deployment) -> bool {
 }
 
 /// Returns `maxSurge` (a percentage rounded up) and `maxUnavailable` (rounded down). If both are zero, one
-/// pod may be unavailable.
+/// pod may be unavailable. `Recreate` has neither.
 fn bounds(deployment: &Deployment) -> (i32, i32) {
+    if is_recreate(deployment) {
+        return (0, 0);
+    }
     let rolling = deployment
         .spec
         .strategy
@@ -45,20 +48,12 @@ fn bounds(deployment: &Deployment) -> (i32, i32) {
 
 /// How many pods there may be above the wanted number.
 pub fn max_surge(deployment: &Deployment) -> i32 {
-    if is_recreate(deployment) {
-        0
-    } else {
-        bounds(deployment).0
-    }
+    bounds(deployment).0
 }
 
 /// How many of the wanted pods may be unavailable.
 pub fn max_unavailable(deployment: &Deployment) -> i32 {
-    if is_recreate(deployment) {
-        0
-    } else {
-        bounds(deployment).1.min(replicas(deployment))
-    }
+    bounds(deployment).1.min(replicas(deployment))
 }
 
 /// Returns the desired replicas of a set.
@@ -105,9 +100,9 @@ pub fn proportional(
     let mut order: Vec<_> = sets.to_vec();
     if to_add > 0 {
         // Of equal sizes the newer grows first, and the older shrinks first.
-        order.sort_by_key(|(_, s)| (Reverse(size(s)), Reverse(revision::age(s))));
+        order.sort_by_key(|&(_, s)| (Reverse(size(s)), Reverse(revision::age(s))));
     } else {
-        order.sort_by_key(|(_, s)| (Reverse(size(s)), revision::age(s)));
+        order.sort_by_key(|&(_, s)| (Reverse(size(s)), revision::age(s)));
     }
     let mut added = 0;
     let mut sizes: Vec<(usize, i32)> = Vec::new();
@@ -144,16 +139,6 @@ fn fraction(deployment: &Deployment, set: &ReplicaSet, before: i32) -> i32 {
         return 0;
     }
     let share = f64::from(size(set)) * f64::from(max_now) / f64::from(max_then);
-    #[expect(
-        clippy::cast_possible_truncation,
-        reason = "at most the product of two replica counts; `as` saturates"
-    )]
-    let share = share.round() as i32;
-    share - size(set)
-}
-
-/// Sorts for a scale-down of old sets.
-pub fn oldest_first(a: &ReplicaSet, b: &ReplicaSet) -> std::cmp::Ordering {
-    (a.metadata.creation_timestamp.as_ref(), a.name())
-        .cmp(&(b.metadata.creation_timestamp.as_ref(), b.name()))
+    // The cast saturates.
+    share.round() as i32 - size(set)
 }

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus, ReplicaSet};
+use k8s_openapi::api::apps::v1::{
+    Deployment, DeploymentCondition, DeploymentStatus, ReplicaSet, ReplicaSetStatus,
+};
 
 use super::rollout;
 use crate::machinery::replica::non_zero;
@@ -80,23 +82,22 @@ pub fn calculate(
     newest: Option<&ReplicaSet>,
     now: Timestamp,
 ) -> DeploymentStatus {
-    let sum = |f: &dyn Fn(&ReplicaSet) -> Option<i32>| sets.iter().filter_map(|s| f(s)).sum::<i32>();
-    let of = |f: fn(&k8s_openapi::api::apps::v1::ReplicaSetStatus) -> Option<i32>| {
-        move |s: &ReplicaSet| s.status.as_ref().and_then(f)
+    let sum = |field: fn(&ReplicaSetStatus) -> Option<i32>| -> i32 {
+        sets.iter().filter_map(|set| field(set.status.as_ref()?)).sum()
     };
-    let available = sum(&of(|s| s.available_replicas));
+    let available = sum(|s| s.available_replicas);
     let planned: i32 = sets.iter().map(|s| rollout::size(s)).sum();
     let before = deployment.status.clone().unwrap_or_default();
     let mut status = DeploymentStatus {
         observed_generation: deployment.metadata.generation,
-        replicas: non_zero(sum(&of(|s| Some(s.replicas)))),
+        replicas: non_zero(sum(|s| Some(s.replicas))),
         updated_replicas: newest
             .and_then(|s| s.status.as_ref())
             .and_then(|s| non_zero(s.replicas)),
-        ready_replicas: non_zero(sum(&of(|s| s.ready_replicas))),
+        ready_replicas: non_zero(sum(|s| s.ready_replicas)),
         available_replicas: non_zero(available),
         unavailable_replicas: non_zero((planned - available).max(0)),
-        terminating_replicas: Some(sum(&of(|s| s.terminating_replicas))),
+        terminating_replicas: Some(sum(|s| s.terminating_replicas)),
         collision_count: before.collision_count,
         conditions: before.conditions,
     };
@@ -206,9 +207,8 @@ fn left(deployment: &Deployment, status: &DeploymentStatus, now: Timestamp) -> O
 
 fn failures(sets: &[&ReplicaSet], newest: Option<&ReplicaSet>, status: &mut DeploymentStatus) {
     let failure = |set: &ReplicaSet| {
-        let conditions = set.status.iter().flat_map(|s| s.conditions.iter().flatten());
+        let mut conditions = set.status.iter().flat_map(|s| s.conditions.iter().flatten());
         conditions
-            .clone()
             .find(|c| c.type_.as_deref() == Some("ReplicaFailure"))
             .cloned()
     };

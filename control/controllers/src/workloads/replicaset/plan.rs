@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetStatus};
 
-use crate::machinery::{Object, cache::Member, selector};
+use crate::machinery::{Object, cache::Member, replica::non_zero, selector};
 
 /// One run creates or deletes at most this many pods, or a quarter of the set if that is more, so that the
 /// number of runs does not grow in proportion to the set.
@@ -81,9 +81,9 @@ pub fn plan(observed: &ObservedState<'_>, now: Timestamp) -> Plan {
     let count = |n: usize| i32::try_from(n).unwrap_or(i32::MAX);
     let status = ReplicaSetStatus {
         replicas: count(have),
-        fully_labeled_replicas: Some(labeled).filter(|n| *n > 0),
-        ready_replicas: Some(ready).filter(|n| *n > 0),
-        available_replicas: Some(available).filter(|n| *n > 0),
+        fully_labeled_replicas: non_zero(labeled),
+        ready_replicas: non_zero(ready),
+        available_replicas: non_zero(available),
         terminating_replicas: Some(count(observed.terminating)),
         observed_generation: set.metadata.generation,
         conditions: set.status.as_ref().and_then(|s| s.conditions.clone()),
