@@ -47,8 +47,10 @@ impl Leaf {
 
     /// Returns the certificate of a Secret, if it came from this directory.
     pub fn of_secret(secret: &Value, directory: &str) -> Option<Self> {
+        if annotation(secret, DIRECTORY_ANNOTATION) != Some(directory) {
+            return None;
+        }
         Self::parse(&secret_data(secret, "tls.crt"))
-            .filter(|_| annotation(secret, DIRECTORY_ANNOTATION) == Some(directory))
     }
 }
 

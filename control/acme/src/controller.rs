@@ -53,7 +53,7 @@ pub async fn run(api: Arc<dyn Api>, settings: Arc<Settings>) {
     let mut plan_at = None;
     let mut has_plan = false;
     loop {
-        let next = queue.next().filter(|_| has_plan);
+        let next = queue.next();
         tokio::select! {
             () = inputs.changed() => {
                 plan_at.get_or_insert_with(|| Instant::now() + SETTLE_TIME);
@@ -72,7 +72,7 @@ pub async fn run(api: Arc<dyn Api>, settings: Arc<Settings>) {
                     queue.schedule_secret(event, &current.borrow());
                 }
             }
-            Some(namespace) = at(next) => queue.start(namespace, issuer.clone()),
+            Some(namespace) = at(next), if has_plan => queue.start(namespace, issuer.clone()),
             Some(ended) = queue.turns.join_next_with_id() => queue.finish(ended),
         }
     }

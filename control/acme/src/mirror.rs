@@ -55,7 +55,10 @@ impl<T: PartialEq> Mirror<T> {
                 let key: Key = ["metadata.namespace", "metadata.name"]
                     .map(|path| text(&object, path).to_owned())
                     .into();
-                let summary = (self.summarize)(&object).filter(|_| matches!(event, WatchEvent::Applied(_)));
+                let summary = match event {
+                    WatchEvent::Applied(_) => (self.summarize)(&object),
+                    _ => None,
+                };
                 if self.objects.get(&key) == summary.as_ref() {
                     return false;
                 }

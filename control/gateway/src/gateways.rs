@@ -82,7 +82,11 @@ pub fn resolve(
         let (uid, address) = service.address.as_ref()?;
         Some(((key.split_once('/')?.0, &**uid), *address))
     });
-    let addresses: HashMap<_, _> = addresses.filter(|_| has_pool).collect();
+    let addresses: HashMap<_, _> = if has_pool {
+        addresses.collect()
+    } else {
+        HashMap::new()
+    };
     let mut gateways = Vec::new();
     let mut foreign = BTreeSet::new();
     for object in oldest_first(&objects.gateways) {
@@ -219,11 +223,10 @@ impl Gateway {
         });
         let requested = requested_address(&spec.addresses, has_pool);
         // A Gateway keeps its current address after an invalid edit of `spec.addresses`.
-        let has_address = match has_pool {
-            true => address.is_some(),
-            false => {
-                unsupported.is_none() && requested.is_ok() || object.status()["addresses"][0].is_object()
-            }
+        let has_address = if has_pool {
+            address.is_some()
+        } else {
+            unsupported.is_none() && requested.is_ok() || object.status()["addresses"][0].is_object()
         };
         Self {
             object: Arc::clone(object),

@@ -226,9 +226,10 @@ fn a_namespace_keeps_its_listeners_whatever_another_does() {
                     own.insert(port, any_listener(&mut random, &format!("p{port}"), port));
                     held.retain(|_, (listener, _)| listener.socket.port != port);
                     let listeners = Vec::from_iter(own.values().cloned());
-                    match is_set {
-                        true => cluster.set("blue/web", "edge/main", &listeners),
-                        false => cluster.gateway("blue/web", &listeners),
+                    if is_set {
+                        cluster.set("blue/web", "edge/main", &listeners)
+                    } else {
+                        cluster.gateway("blue/web", &listeners)
                     }
                 }
                 2 => cluster.restart(),
@@ -350,13 +351,14 @@ fn a_port_is_released_by_an_object_that_leaves_and_is_not_regained_by_its_return
             } else {
                 ("edge/absent", "other")
             };
-            match is_set {
-                true => cluster.set("red/g", parent, &http("")),
-                false => cluster.apply(
+            if is_set {
+                cluster.set("red/g", parent, &http(""))
+            } else {
+                cluster.apply(
                     Kind::Gateway,
                     "red/g",
                     json!({"gatewayClassName": class, "listeners": http("")}),
-                ),
+                )
             }
             cluster.settle();
         };

@@ -83,8 +83,8 @@ impl Verdict {
 
 /// Returns the message of [`CONDITION`] for a listener that has its port.
 pub fn record(listener: &Listener) -> Option<String> {
-    let claim = listener.claim.as_ref().filter(|_| listener.has_port)?;
-    Some(json!(claim).to_string())
+    let claim = listener.claim.as_ref()?;
+    listener.has_port.then(|| json!(claim).to_string())
 }
 
 /// Returns the ports with all holds. `gateways` have their listeners, none of them placed, and `previous` is
@@ -115,7 +115,7 @@ pub fn reserve(objects: &Objects, gateways: &[Gateway], previous: &[Gateway]) ->
                     // different orders come to agree.
                     None => served.get(&listener.key) == Some(&&listener.claim),
                 };
-                if let Some(claim) = listener.claim.as_ref().filter(|_| is_held) {
+                if is_held && let Some(claim) = &listener.claim {
                     ports.hold(claim.clone());
                 }
             }

@@ -245,7 +245,9 @@ impl Resolver {
         if let Some(old) = old.filter(|old| old.object.spec == new.object.spec) {
             let has_same_claims = routes::late_claims(&old.object) == routes::late_claims(&new.object);
             new.patterns = old.patterns;
-            new.binding = old.binding.filter(|_| has_same_claims);
+            if has_same_claims {
+                new.binding = old.binding;
+            }
         }
         routes.insert(key, new);
     }
@@ -259,7 +261,9 @@ impl Resolver {
         let ready = self.staging.advance(|batch| {
             let mut slice = Pattern::SLICE;
             let is_done = batch.routes.iter_mut().all(|((namespace, key), change)| {
-                if let Some(new) = change.new.as_mut().filter(|_| !change.is_prepared) {
+                if !change.is_prepared
+                    && let Some(new) = &mut change.new
+                {
                     let old = self.routes.get(namespace).and_then(|routes| routes.get(key));
                     change.is_prepared = old.is_some_and(|old| old.object.spec == new.object.spec)
                         || new.patterns.prepare(key.2, &new.object.spec, &mut slice);
@@ -335,7 +339,9 @@ impl Resolver {
             updates
                 .extend(status::of_policy(&self.objects.policies[key], policy, &gateways, now).map(Arc::new));
             let roots = policy.tls.as_ref().ok().and_then(|tls| tls.roots.as_deref());
-            if let Some(key) = roots.filter(|_| !gateways.is_empty()) {
+            if !gateways.is_empty()
+                && let Some(key) = roots
+            {
                 items.insert(key.into(), frame.certificates.items[key].clone());
             }
         }

@@ -304,14 +304,12 @@ fn objects_of(mut document: Value) -> Vec<Value> {
     let Value::Array(mut items) = document["items"].take() else {
         return Vec::new();
     };
-    for item in items
-        .iter_mut()
-        .filter_map(Value::as_object_mut)
-        .filter(|_| !kind.is_empty())
-    {
-        item.entry("kind").or_insert_with(|| kind.as_str().into());
-        item.entry("apiVersion")
-            .or_insert_with(|| document["apiVersion"].clone());
+    if !kind.is_empty() {
+        for item in items.iter_mut().filter_map(Value::as_object_mut) {
+            item.entry("kind").or_insert_with(|| kind.as_str().into());
+            item.entry("apiVersion")
+                .or_insert_with(|| document["apiVersion"].clone());
+        }
     }
     items.into_iter().flat_map(objects_of).collect()
 }

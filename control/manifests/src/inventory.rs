@@ -108,9 +108,10 @@ impl std::fmt::Display for Entry {
             name,
             ..
         } = &self.key;
-        match self.is_namespaced {
-            true => write!(f, "{kind} {namespace}/{name}"),
-            false => write!(f, "{kind} {name}"),
+        if self.is_namespaced {
+            write!(f, "{kind} {namespace}/{name}")
+        } else {
+            write!(f, "{kind} {name}")
         }
     }
 }

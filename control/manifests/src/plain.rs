@@ -49,10 +49,11 @@ pub async fn write(
     let collection = api.resource_url();
     let name = &manifest.key.name;
     let query = format!("fieldManager={FIELD_MANAGER}&fieldValidation=Strict");
-    let request = match is_new {
-        true => Request::post(format!("{collection}?{query}")).header(CONTENT_TYPE, "application/json"),
-        false => Request::patch(format!("{collection}/{name}?{query}"))
-            .header(CONTENT_TYPE, "application/merge-patch+json"),
+    let request = if is_new {
+        Request::post(format!("{collection}?{query}")).header(CONTENT_TYPE, "application/json")
+    } else {
+        Request::patch(format!("{collection}/{name}?{query}"))
+            .header(CONTENT_TYPE, "application/merge-patch+json")
     };
     let request = request.body(body.to_string().into_bytes());
     client.request(request.map_err(kube::Error::HttpError)?).await

@@ -84,7 +84,10 @@ impl Step {
         record: Option<Record>,
         detail: Option<String>,
     ) -> Transition {
-        let mut record = record.filter(|_| matches!(self.reason, Some(Asleep | Waking)));
+        let mut record = match self.reason {
+            Some(Asleep | Waking) => record,
+            _ => None,
+        };
         let mut transition = Transition::default();
         if let Some(record) = &mut record {
             if !self.is_withdrawn {
@@ -152,7 +155,10 @@ pub fn step(facts: &Facts) -> Step {
     } else {
         (has_slept || facts.cannot_start || facts.reason == Some(WakeFailed)).then_some(WakeFailed)
     };
-    Step::to(failure.filter(|_| is_enabled).or(facts.resting))
+    match failure {
+        Some(failure) if is_enabled => Step::to(failure),
+        _ => Step::to(facts.resting),
+    }
 }
 
 /// Returns the step that a server takes on a permitted demand to wake, if any. `elapsed` is the time in the

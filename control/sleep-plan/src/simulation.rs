@@ -137,8 +137,13 @@ impl World {
             Write::Suspend(_, seen)
                 if seen.generation != self.workload.generation && self.has(Safeguard::CompareWorkload) => {}
             Write::Step(seen, step) => {
-                self.set_state(step.reason, seen.withdrawal.filter(|_| step.is_withdrawn));
-                if let Some(saved) = self.workload.saved.filter(|_| step.restores) {
+                self.set_state(
+                    step.reason,
+                    if step.is_withdrawn { seen.withdrawal } else { None },
+                );
+                if step.restores
+                    && let Some(saved) = self.workload.saved
+                {
                     self.scale(saved, None);
                 }
             }

@@ -193,12 +193,15 @@ impl Write for SyncingFile<'_> {
 /// Returns a function that converts the errors from opening the log at `path`.
 pub(crate) fn log_failed(path: &Path) -> impl FnOnce(skiff_raft::OpenError) -> OpenError {
     let path = path.to_owned();
-    move |error| match error.is_damage() {
-        true => OpenError::Damaged {
-            path,
-            reason: skiff_support::chain(&error),
-        },
-        false => OpenError::Log(error),
+    move |error| {
+        if error.is_damage() {
+            OpenError::Damaged {
+                path,
+                reason: skiff_support::chain(&error),
+            }
+        } else {
+            OpenError::Log(error)
+        }
     }
 }
 
@@ -209,13 +212,13 @@ pub(crate) fn check_not_gone(path: &Path) -> Result<(), OpenError> {
         Ok(mut files) => files.next().is_none(),
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     };
-    match is_gone {
-        true => Err(OpenError::Damaged {
+    if is_gone {
+        return Err(OpenError::Damaged {
             path: path.into(),
             reason: "all of its data is gone".into(),
-        }),
-        false => Ok(()),
+        });
     }
+    Ok(())
 }
 
 pub(crate) fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError {

@@ -228,7 +228,7 @@ impl Topics {
         let ends = (1..=key.len()).filter(|end| key[end - 1] == b'/');
         let by_prefix = std::iter::once(0).chain(ends);
         let by_prefix = by_prefix.filter_map(|end| tables.prefixes.get(&key[..end]));
-        let index = note.index.filter(|_| !tables.terms.is_empty());
+        let index = if tables.terms.is_empty() { None } else { note.index };
         let terms = index.into_iter().flat_map(|index| index.touched(note.event));
         let by_term = terms.filter_map(|term| tables.terms.get(term));
         let selects = |filter: &Arc<Filter>| filter.selects(note.event);

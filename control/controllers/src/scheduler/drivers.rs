@@ -48,7 +48,10 @@ impl<'a> PodDrivers<'a> {
 
     /// Records that a pod is added to (`sign` 1) or removed from (-1) a node.
     pub fn account(&self, delta: &mut VolumeDelta, placed: &PlacedPod, sign: i64) {
-        let claims = placed.claims.iter().filter(|_| !self.volumes.is_empty());
+        if self.volumes.is_empty() {
+            return;
+        }
+        let claims = placed.claims.iter();
         for id in claims.filter_map(|claim| volume_id(self.caches, &placed.namespace, claim)) {
             *delta.users.entry(id).or_default() += sign;
         }
@@ -90,19 +93,20 @@ impl<'a> PodDrivers<'a> {
         for placed in state.pods.values() {
             self.account(&mut total, placed, 1);
         }
-        let attachments = self.caches.attachments.on_node(node);
-        let attached = attachments
-            .iter()
-            .filter(|_| !delta.after_detach)
-            .filter_map(|key| {
-                let attachment = self.caches.attachments.get_key(key)?;
-                VolumeId::of(
-                    &*self
-                        .caches
-                        .volumes
-                        .get("", attachment.spec.source.persistent_volume_name.as_ref()?)?,
-                )
-            });
+        let attachments = if delta.after_detach {
+            Vec::new()
+        } else {
+            self.caches.attachments.on_node(node)
+        };
+        let attached = attachments.iter().filter_map(|key| {
+            let attachment = self.caches.attachments.get_key(key)?;
+            VolumeId::of(
+                &*self
+                    .caches
+                    .volumes
+                    .get("", attachment.spec.source.persistent_volume_name.as_ref()?)?,
+            )
+        });
         total.users.retain(|_, users| *users > 0);
         total.users.into_keys().chain(attached).collect()
     }

@@ -61,7 +61,10 @@ fn is_left_alone(pod: &Pod) -> bool {
 }
 
 fn wait_of(pod: &Pod) -> Option<Wait> {
-    let spec = pod.spec.as_ref().filter(|_| is_left_alone(pod))?;
+    if !is_left_alone(pod) {
+        return None;
+    }
+    let spec = pod.spec.as_ref()?;
     if let Some(gate) = spec.scheduling_gates.iter().flatten().next() {
         let message = format!("Waiting for the scheduling gate {} to be removed.", gate.name);
         return Some(Wait::new("SchedulingGated", message).intended());

@@ -394,15 +394,12 @@ fn spread<'a>(
             && (!by_taints || untolerated(node, tolerations).is_none())
     };
     for (node, state) in snapshot.existing() {
-        let Some(value) = node
-            .labels()
-            .get(&constraint.topology_key)
-            .filter(|_| counts_for(node))
-        else {
-            continue;
-        };
-        let here = state.pods.values().filter(|p| spread.includes(pod, p)).count();
-        *spread.counts.entry(value.clone()).or_default() += i64::try_from(here).unwrap_or(i64::MAX);
+        if let Some(value) = node.labels().get(&constraint.topology_key)
+            && counts_for(node)
+        {
+            let here = state.pods.values().filter(|p| spread.includes(pod, p)).count();
+            *spread.counts.entry(value.clone()).or_default() += i64::try_from(here).unwrap_or(i64::MAX);
+        }
     }
     let domains = i64::try_from(spread.counts.len()).unwrap_or(i64::MAX);
     if domains >= i64::from(constraint.min_domains.unwrap_or(1)) {

@@ -51,13 +51,12 @@ impl<'a> Trial<'a> {
                     .filter(|pod| pod.is_terminating() && pod.controller().is_some()),
             );
         }
-        for pod in caches
-            .pods
-            .keys()
-            .iter()
-            .filter(|_| !returning.is_empty())
-            .filter_map(|key| caches.pods.get_key(key))
-        {
+        let keys = if returning.is_empty() {
+            Vec::new()
+        } else {
+            caches.pods.keys()
+        };
+        for pod in keys.iter().filter_map(|key| caches.pods.get_key(key)) {
             let node = destination(caches, &pod).unwrap_or_else(|| pod.node_name().into());
             if !node.is_empty() && !pod.has_ended() && leaving.iter().all(|other| other.uid() != pod.uid()) {
                 snapshot.place(&pod, &node);
@@ -115,13 +114,13 @@ impl<'a> Trial<'a> {
 
 /// Returns the node to which a volume of the pod is moving, where the pod will need room.
 fn destination(caches: &Caches, pod: &Pod) -> Option<String> {
-    matching::claim_keys(pod)
-        .iter()
-        .filter(|_| !pod.is_terminating())
-        .find_map(|key| {
-            let volume = caches
-                .volumes
-                .get("", matching::volume_name(&*caches.claims.get_key(key)?))?;
-            Some(record::placement(&volume)?.handover?.to)
-        })
+    if pod.is_terminating() {
+        return None;
+    }
+    matching::claim_keys(pod).iter().find_map(|key| {
+        let volume = caches
+            .volumes
+            .get("", matching::volume_name(&*caches.claims.get_key(key)?))?;
+        Some(record::placement(&volume)?.handover?.to)
+    })
 }

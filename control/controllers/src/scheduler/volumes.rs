@@ -231,7 +231,9 @@ impl DelayedClaim {
             claim: self.claim.clone(),
             volume: volume.cloned(),
         };
-        if let Some(selected) = self.selected_node.as_ref().filter(|_| !self.is_reserved) {
+        if !self.is_reserved
+            && let Some(selected) = &self.selected_node
+        {
             if selected != node.name() {
                 return Err(unresolvable(NO_VOLUME));
             }

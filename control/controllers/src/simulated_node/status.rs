@@ -41,9 +41,10 @@ pub(super) fn plan(pod: &Pod, next_address: impl FnOnce() -> String, now: &Time)
         status.observed_generation.is_some() && status.observed_generation != pod.metadata.generation;
     if is_new || is_changed || pod.is_terminating() {
         // The containers of a deleted pod end by SIGTERM, so a Job does not count that pod as a success.
-        let (phase, exit_code, not_ready) = match pod.is_terminating() {
-            true => ("Failed", Some(143), Some("PodFailed")),
-            false => ("Running", None, None),
+        let (phase, exit_code, not_ready) = if pod.is_terminating() {
+            ("Failed", Some(143), Some("PodFailed"))
+        } else {
+            ("Running", None, None)
         };
         let of_main = |container| container_status(container, exit_code, now);
         let of_init = |container: &Container| {

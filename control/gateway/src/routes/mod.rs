@@ -106,11 +106,8 @@ pub fn bind(
     }
     let rules;
     (rules, binding.findings) = rules::resolve(scope, kind, route, patterns);
-    if let Some(fault) = binding
-        .findings
-        .invalid
-        .as_ref()
-        .filter(|_| !binding.findings.has_valid_rule)
+    if !binding.findings.has_valid_rule
+        && let Some(fault) = &binding.findings.invalid
     {
         for (_, refusal) in &mut binding.parents {
             refusal.get_or_insert_with(|| fault.clone());

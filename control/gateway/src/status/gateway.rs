@@ -201,9 +201,10 @@ impl Builder<'_> {
         let meta = &set.object.meta;
         let stored = set.object.status();
         let accepted = self.set_accepted(set);
-        let unprogrammed = match accepted.holds {
-            true => self.none_programmed(set.listeners.iter()),
-            false => Some(accepted.detail.clone()),
+        let unprogrammed = if accepted.holds {
+            self.none_programmed(set.listeners.iter())
+        } else {
+            Some(accepted.detail.clone())
         };
         let conditions = [accepted, Condition::unless("Programmed", unprogrammed.as_ref())];
         let status = json!({
@@ -306,7 +307,13 @@ impl Builder<'_> {
     }
 
     fn unprogrammed(&self, listener: &Listener) -> Option<Fault> {
-        let unresolved = || listener.unresolved.clone().filter(|_| !listener.is_valid());
+        let unresolved = || {
+            if listener.is_valid() {
+                None
+            } else {
+                listener.unresolved.clone()
+            }
+        };
         match self.refusal(listener).or_else(unresolved) {
             Some(fault) => Some(Fault::new("Invalid", fault.message)),
             None => (!self.is_open(listener)).then(|| Fault::new("Pending", "no ready node listens yet")),

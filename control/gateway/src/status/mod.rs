@@ -94,7 +94,9 @@ impl Condition {
 
     /// Sets the message if the condition is true.
     fn with_message(mut self, message: Option<&str>) -> Self {
-        if let Some(message) = message.filter(|_| self.holds) {
+        if self.holds
+            && let Some(message) = message
+        {
             message.clone_into(&mut self.detail.message);
         }
         self

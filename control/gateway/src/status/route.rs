@@ -23,8 +23,11 @@ pub fn of_route(
             Condition::unless("Accepted", refusal).with_message(findings.warning),
             Condition::unless("ResolvedRefs", findings.unresolved.as_ref()),
         ];
-        let invalid = findings.invalid.clone().filter(|_| refusal.is_none());
-        conditions.extend(invalid.map(|fault| Condition::with("PartiallyInvalid", fault)));
+        if refusal.is_none()
+            && let Some(fault) = &findings.invalid
+        {
+            conditions.push(Condition::with("PartiallyInvalid", fault.clone()));
+        }
         let mut reference = json!(reference);
         if let Some(fields) = reference.as_object_mut() {
             fields.retain(|_, value| !value.is_null());

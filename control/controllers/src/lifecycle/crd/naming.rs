@@ -178,14 +178,13 @@ fn set_approval(crd: &Definition, status: &mut Status, now: &Time) {
     const CONDITION: &str = "KubernetesAPIApprovalPolicyConformant";
     let group = format!(".{}", crd.spec.group);
     let is_protected = group.ends_with(".k8s.io") || group.ends_with(".kubernetes.io");
-    let Some(note) = crd.annotations().get(APPROVAL).filter(|_| is_protected) else {
-        return;
-    };
-    let is_approved = !note.starts_with("unapproved");
-    let (reason, message) = if is_approved {
-        ("ApprovedAnnotation", format!("approved in {note}"))
-    } else {
-        ("UnapprovedAnnotation", format!("not approved: {note:?}"))
-    };
-    status.set(CONDITION, is_approved, reason, &message, now);
+    if is_protected && let Some(note) = crd.annotations().get(APPROVAL) {
+        let is_approved = !note.starts_with("unapproved");
+        let (reason, message) = if is_approved {
+            ("ApprovedAnnotation", format!("approved in {note}"))
+        } else {
+            ("UnapprovedAnnotation", format!("not approved: {note:?}"))
+        };
+        status.set(CONDITION, is_approved, reason, &message, now);
+    }
 }

@@ -351,9 +351,11 @@ impl Graph {
             deleting: meta.is_terminating(),
             foreground: meta.finalizers.iter().any(|f| f == "foregroundDeletion"),
             orphan: meta.finalizers.iter().any(|f| f == "orphan"),
-            held_by: unreported(&meta.finalizers)
-                .filter(|_| meta.is_terminating())
-                .map(Box::from),
+            held_by: if meta.is_terminating() {
+                unreported(&meta.finalizers).map(Box::from)
+            } else {
+                None
+            },
             listing,
         });
         let changed = old.as_ref().is_none_or(|old| {

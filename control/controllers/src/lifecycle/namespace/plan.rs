@@ -111,7 +111,9 @@ pub fn plan(namespace: &Namespace, content: &[Content], now: Timestamp) -> Plan 
         "ParsedGroupVersions",
         text,
     );
-    if let Some(known) = content_failure(namespace).filter(|_| !delete.is_empty()) {
+    if !delete.is_empty()
+        && let Some(known) = content_failure(namespace)
+    {
         // The deletions of this step will show whether the failure is over.
         let text = known.message.clone().unwrap_or_default();
         say(CONTENT_FAILURE, "True", FAILURE_REASON, text);

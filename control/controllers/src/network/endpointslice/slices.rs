@@ -264,7 +264,7 @@ fn hints(service: &Service, backend: &Backend) -> Option<EndpointHints> {
     let node = backend.node.clone().map(|name| vec![ForNode { name }]);
     let hints = EndpointHints {
         for_zones: zone,
-        for_nodes: node.filter(|_| wanted == "PreferSameNode"),
+        for_nodes: if wanted == "PreferSameNode" { node } else { None },
     };
     (hints != EndpointHints::default()).then_some(hints)
 }

@@ -34,13 +34,14 @@ fn read_as_go(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(read_as_go),
         Value::Object(members) => members.retain(|name, member| {
-            if let Some(entries) = member
-                .as_object_mut()
-                .filter(|_| STRING_MAPS.contains(&name.as_str()))
+            if STRING_MAPS.contains(&name.as_str())
+                && let Some(entries) = member.as_object_mut()
             {
                 let nulls = entries.values_mut().filter(|entry| entry.is_null());
                 nulls.for_each(|entry| *entry = "".into());
-            } else if let Some(attempts) = member.as_i64().filter(|_| name == "attempts") {
+            } else if name == "attempts"
+                && let Some(attempts) = member.as_i64()
+            {
                 *member = attempts.clamp(0, u32::MAX.into()).into();
             } else {
                 read_as_go(member);

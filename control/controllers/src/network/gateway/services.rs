@@ -89,17 +89,18 @@ pub async fn reconcile_marker(client: &Client, resolution: &Resolution) -> Resul
 /// missing keeps its address.
 pub fn unused(client: &Client, resolution: &Resolution, has_pool: bool) -> Vec<Arc<Service>> {
     let services = &client.caches.services;
-    let mut unused: Vec<_> = match has_pool {
-        true => resolution
+    let mut unused: Vec<_> = if has_pool {
+        resolution
             .foreign_gateways
             .iter()
             .flat_map(|uid| services.naming_controller(uid))
-            .collect(),
-        false => resolution
+            .collect()
+    } else {
+        resolution
             .gateways
             .iter()
             .flat_map(|gateway| services.owned_by(&gateway.meta().namespace, &gateway.meta().uid))
-            .collect(),
+            .collect()
     };
     unused.retain(|service| owner(service).is_some() && !services.is_deleting(service));
     unused

@@ -202,7 +202,9 @@ impl Pool {
         };
         // A finalizer can keep a Service for ever, so the rules of sharing still apply to it. It gets no
         // other address.
-        if let Some(kept) = address(service).filter(|_| service.is_terminating()) {
+        if service.is_terminating()
+            && let Some(kept) = address(service)
+        {
             return take(kept);
         }
         if let Some(text) = asked_for(service) {

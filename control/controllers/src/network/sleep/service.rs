@@ -63,9 +63,8 @@ pub fn why_unsupported(service: &Service) -> Option<String> {
 
 /// Returns the idle time of a Service that can sleep.
 pub fn sleep_after(service: &Service) -> Option<Duration> {
-    settings(service)
-        .sleep_after
-        .filter(|_| !service.is_terminating() && why_unsupported(service).is_none())
+    let sleep_after = settings(service).sleep_after?;
+    (!service.is_terminating() && why_unsupported(service).is_none()).then_some(sleep_after)
 }
 
 /// Returns the selector of a Service whose connections pass through the proxies.

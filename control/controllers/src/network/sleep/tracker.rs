@@ -175,7 +175,10 @@ impl Tracker {
         }
         let mut services = self.services.lock();
         let [old_selector, selector] = [old, new].map(|service| service.and_then(service::selector));
-        if let Some(selector) = selector.filter(|_| selector != old_selector && !has_record(new)) {
+        if selector != old_selector
+            && !has_record(new)
+            && let Some(selector) = selector
+        {
             let is_selected = |labels: &Vec<(String, String)>| {
                 selector
                     .iter()

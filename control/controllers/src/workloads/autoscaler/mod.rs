@@ -87,7 +87,7 @@ impl Controller {
             let is_same = old
                 .zip(new)
                 .is_some_and(|(old, new)| old.uid() == new.uid() && old.spec == new.spec);
-            if let Some(autoscaler) = new.or(old).filter(|_| !is_same) {
+            if !is_same && let Some(autoscaler) = new.or(old) {
                 changed.add(autoscaler.key());
             }
         });
@@ -191,7 +191,10 @@ impl Controller {
         autoscaler: &HorizontalPodAutoscaler,
         pods: &[Arc<Pod>],
     ) -> Option<HorizontalPodAutoscaler> {
-        let pod = pods.first().filter(|_| autoscaler.spec.min_replicas == Some(0))?;
+        if autoscaler.spec.min_replicas != Some(0) {
+            return None;
+        }
+        let pod = pods.first()?;
         let services = sleep::service::selecting(&self.client.caches, pod.namespace(), pod.labels());
         services
             .iter()

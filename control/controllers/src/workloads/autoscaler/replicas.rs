@@ -109,7 +109,11 @@ impl Calculator<'_> {
         target: &MetricTarget,
         resource: Option<(&str, Option<&str>)>,
     ) -> Result<Proposal, AutoscaleError> {
-        let requested = resource.filter(|_| target.average_value.is_none());
+        let requested = if target.average_value.is_none() {
+            resource
+        } else {
+            None
+        };
         let (goal, scale) = match (requested, target.average_utilization) {
             (Some(_), Some(percent @ 1..)) => (f64::from(percent), 100.0),
             _ => (positive(target.average_value.as_ref())?, 1.0),

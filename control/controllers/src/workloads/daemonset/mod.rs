@@ -118,7 +118,11 @@ impl Controller {
         new.status = Some(plan::status(&observed, history.collision_count));
         let replicas: Vec<&Replica> = observed.slots.iter().flat_map(|slot| &slot.replicas).collect();
         let is_rolled_out = replicas.iter().all(|replica| replica.revision() == hash);
-        let wait = Wait::for_replicas(&replicas).filter(|_| !is_rolled_out);
+        let wait = if is_rolled_out {
+            None
+        } else {
+            Wait::for_replicas(&replicas)
+        };
         client.note_wait(&self.queue, &key, set, wait);
         let in_use =
             |revision: &ControllerRevision| replicas.iter().any(|r| r.revision() == hash_of(revision));

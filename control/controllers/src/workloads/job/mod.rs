@@ -139,7 +139,7 @@ impl Controller {
             self.tracker.forget_if_idle(&key);
             return Ok(None);
         };
-        let Some(wanted) = spec.selector.as_ref().filter(|_| !conditions::is_finished(job)) else {
+        let (Some(wanted), None) = (&spec.selector, conditions::terminal(job)) else {
             self.untrack(&pods).await?;
             self.tracker.forget_if_idle(&key);
             return Ok(None);
@@ -261,7 +261,10 @@ impl Controller {
     }
 
     fn record_transitions(&self, old: &Job, new: &Job) {
-        let gained = |type_| conditions::get(new, type_).filter(|_| conditions::get(old, type_).is_none());
+        let gained = |type_| match conditions::get(old, type_) {
+            Some(_) => None,
+            None => conditions::get(new, type_),
+        };
         let normal = |reason, message: &str| self.client.event(old, Severity::Normal, reason, message.into());
         if gained(conditions::SUSPENDED).is_some() {
             normal("Suspended", "Job suspended");
@@ -284,8 +287,8 @@ impl Controller {
 
 /// Returns what an unfinished Job waits for, if none of its pods is at work.
 fn wait_of(job: &Job, owned: &[Arc<Pod>]) -> Option<Wait> {
-    let spec = job.spec.as_ref().filter(|_| !conditions::is_finished(job))?;
-    if spec.suspend == Some(true) {
+    let spec = job.spec.as_ref()?;
+    if conditions::is_finished(job) || spec.suspend == Some(true) {
         return None;
     }
     if let Some(manager) = spec.managed_by.as_deref().filter(|name| *name != BUILT_IN) {

@@ -60,7 +60,10 @@ impl ObservedState<'_> {
 
     /// The pod's attempt, if this is an Indexed Job and the pod has a valid index.
     pub fn attempt(&self, pod: &Pod) -> Option<Attempt> {
-        Attempt::of(self.spec, pod).filter(|_| self.is_indexed())
+        if !self.is_indexed() {
+            return None;
+        }
+        Attempt::from_pod(self.spec, pod)
     }
 
     /// Whether the pod's result counts. In an Indexed Job it needs a valid index.
@@ -90,10 +93,10 @@ pub fn plan(observed: &ObservedState<'_>, now: Timestamp) -> Plan {
     };
     let tally = Tally::new(observed, &plan.status);
     // The deadline starts again on resume.
-    let stored_start = plan.status.start_time.clone();
-    let start = stored_start
-        .filter(|_| conditions::get(job, SUSPENDED).is_none())
-        .unwrap_or(seconds(now));
+    let start = match &plan.status.start_time {
+        Some(start) if conditions::get(job, SUSPENDED).is_none() => start.clone(),
+        _ => seconds(now),
+    };
     let deadline = policy::until_deadline(spec, start.0, now);
     let verdict = policy::verdict(observed, &tally, deadline == Some(Duration::ZERO), now);
     let stage = match &verdict {

@@ -82,9 +82,10 @@ fn cause(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
 
 /// The time left until `activeDeadlineSeconds`: `None` without a running deadline, zero once it has passed.
 pub fn until_deadline(spec: &JobSpec, start: Timestamp, now: Timestamp) -> Option<Duration> {
-    let seconds = spec
-        .active_deadline_seconds
-        .filter(|_| spec.suspend != Some(true))?;
+    if spec.suspend == Some(true) {
+        return None;
+    }
+    let seconds = spec.active_deadline_seconds?;
     Some(remaining(start, seconds, now).unwrap_or_default())
 }
 

@@ -35,7 +35,9 @@ pub fn new_claim(
     let mut labels = template.labels().clone();
     labels.extend(set.spec.selector.match_labels.clone().unwrap_or_default());
     let mut owners = template.metadata.owner_references.clone().unwrap_or_default();
-    owners.extend(owner(set, None).filter(|_| template.controller().is_none()));
+    if template.controller().is_none() {
+        owners.extend(owner(set, None));
+    }
     PersistentVolumeClaim {
         metadata: ObjectMeta {
             namespace: set.metadata.namespace.clone(),

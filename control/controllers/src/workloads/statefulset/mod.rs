@@ -105,7 +105,11 @@ async fn reconcile(context: Arc<Context>, set: Arc<StatefulSet>) -> Outcome {
     let replicas: Vec<&Replica> = observed.replicas.values().collect();
     let counts = [status.replicas, status.updated_replicas.unwrap_or(0)];
     let is_rolled_out = counts == [set.spec.replicas.unwrap_or(1); 2];
-    let wait = Wait::for_replicas(&replicas).filter(|_| !is_rolled_out);
+    let wait = if is_rolled_out {
+        None
+    } else {
+        Wait::for_replicas(&replicas)
+    };
     client.note_wait(queue, &set.key(), set, wait);
     new.status = Some(status);
     let in_use = |revision: &ControllerRevision| {

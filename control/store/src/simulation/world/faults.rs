@@ -61,8 +61,8 @@ impl FaultProfile {
             Fault::FalseExitReport,
         ];
         // Choose a subset of the kinds, so that each seed has its own mix.
-        let mut kinds: Vec<fn(u64) -> Fault> =
-            every.into_iter().filter(|_| random.random_bool(0.4)).collect();
+        let mut kinds: Vec<fn(u64) -> Fault> = every.into();
+        kinds.retain(|_| random.random_bool(0.4));
         if random.random_bool(0.5) {
             kinds.push(|_| Fault::Lossy);
         }
