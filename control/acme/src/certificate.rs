@@ -46,7 +46,7 @@ impl Leaf {
     }
 
     /// Returns the certificate of a Secret, if it came from this directory.
-    pub fn of_secret(secret: &Value, directory: &str) -> Option<Self> {
+    pub fn from_secret(secret: &Value, directory: &str) -> Option<Self> {
         if annotation(secret, DIRECTORY_ANNOTATION) != Some(directory) {
             return None;
         }
@@ -99,8 +99,8 @@ mod tests {
             .pem();
         let mut secret = empty_secret("a", "tls");
         fill(&mut secret, "https://staging.test", &chain, "key");
-        let leaf = Leaf::of_secret(&secret, "https://staging.test").unwrap();
+        let leaf = Leaf::from_secret(&secret, "https://staging.test").unwrap();
         assert_eq!(leaf.renew_at.to_string(), "2030-01-21T00:00:00Z");
-        assert!(Leaf::of_secret(&secret, "https://production.test").is_none());
+        assert!(Leaf::from_secret(&secret, "https://production.test").is_none());
     }
 }

@@ -1,4 +1,4 @@
-//! Keeps the plan current, and gives the namespaces their turns at the issuer.
+//! Keeps the plan current, and reconciles each namespace when it is due.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -23,12 +23,12 @@ use crate::{
 
 /// The delay before a new plan, so that objects which are applied together share a plan and an order.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
-/// The most namespaces that take a turn at once.
-const MAX_TURNS: usize = 8;
-/// The delay before a namespace's next turn after an error of the API server.
+/// The most namespaces that are reconciled at once.
+const MAX_RECONCILES: usize = 8;
+/// The delay before a namespace's next reconcile after an error of the API server.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-type Turn = Result<Option<Duration>, Error>;
+type Outcome = Result<Option<Duration>, Error>;
 
 /// Orders and renews certificates until it is dropped. Only the leader may run it.
 pub async fn run(api: Arc<dyn Api>, settings: Arc<Settings>) {
@@ -73,7 +73,7 @@ pub async fn run(api: Arc<dyn Api>, settings: Arc<Settings>) {
                 }
             }
             Some(namespace) = at(next), if has_plan => queue.start(namespace, issuer.clone()),
-            Some(ended) = queue.turns.join_next_with_id() => queue.finish(ended),
+            Some(ended) = queue.reconciles.join_next_with_id() => queue.finish(ended),
         }
     }
 }
@@ -89,7 +89,7 @@ async fn at<T>(timer: Option<(Instant, T)>) -> Option<T> {
 struct Queue {
     due: HashMap<String, Instant>,
     running: HashMap<task::Id, String>,
-    turns: JoinSet<Turn>,
+    reconciles: JoinSet<Outcome>,
 }
 
 impl Queue {
@@ -131,7 +131,7 @@ impl Queue {
                 {
                     self.schedule(&metadata.namespace, SETTLE_TIME);
                 }
-                // A namespace may have ended its requests while no controller ran. Without a turn, its order
+                // A namespace may have ended its requests while no controller ran. Without a reconcile, its order
                 // history would go on saying that certificates are due.
                 if metadata.namespace == renewals::NAMESPACE
                     && let Some(namespace) = metadata.name.strip_prefix(renewals::HISTORY_PREFIX)
@@ -143,32 +143,32 @@ impl Queue {
         }
     }
 
-    /// Returns the idle namespace that is due first, unless [`MAX_TURNS`] turns are running.
+    /// Returns the idle namespace that is due first, unless [`MAX_RECONCILES`] reconciles are running.
     fn next(&self) -> Option<(Instant, String)> {
         let idle = self
             .due
             .iter()
             .filter(|(namespace, _)| !self.running.values().any(|busy| busy == *namespace));
         let (namespace, time) = idle.min_by_key(|(_, time)| **time)?;
-        (self.running.len() < MAX_TURNS).then(|| (*time, namespace.clone()))
+        (self.running.len() < MAX_RECONCILES).then(|| (*time, namespace.clone()))
     }
 
     fn start(&mut self, namespace: String, issuer: Arc<Issuer>) {
         self.due.remove(&namespace);
         let name = namespace.clone();
         let span = tracing::info_span!("reconcile", controller = "acme", key = %namespace);
-        let turn = async move { issuer.take_turn(&name).await };
-        let task = self.turns.spawn(turn.instrument(span));
+        let reconcile = async move { issuer.reconcile(&name).await };
+        let task = self.reconciles.spawn(reconcile.instrument(span));
         self.running.insert(task.id(), namespace);
     }
 
-    fn finish(&mut self, ended: Result<(task::Id, Turn), JoinError>) {
-        let (id, turn) = match ended {
-            Ok((id, turn)) => (id, turn.map_err(|error| skiff_support::chain(&error))),
+    fn finish(&mut self, ended: Result<(task::Id, Outcome), JoinError>) {
+        let (id, outcome) = match ended {
+            Ok((id, outcome)) => (id, outcome.map_err(|error| skiff_support::chain(&error))),
             Err(panic) => (panic.id(), Err(panic.to_string())),
         };
         let namespace = self.running.remove(&id).unwrap_or_default();
-        let delay = turn.unwrap_or_else(|error| {
+        let delay = outcome.unwrap_or_else(|error| {
             tracing::warn!(namespace, error, "cannot manage ACME certificates");
             Some(RETRY_DELAY)
         });

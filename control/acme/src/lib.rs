@@ -10,7 +10,6 @@
 //!
 //! The main path starts at [`run`] in `controller.rs`, and goes on in `issuer/mod.rs`. The crate's terms:
 //! - The *plan* lists the certificates that each namespace requests and may have.
-//! - A *turn* is one reconcile of a namespace, with at most one order.
 //! - The *order history* is the stored record of a namespace's orders, on which its rate limits rest.
 
 mod authority;

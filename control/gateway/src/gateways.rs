@@ -13,7 +13,6 @@ use crate::{
     BUILT_IN_CLASS, CONTROLLER, Fault, Kind, Meta,
     certificates::Certificates,
     feed::{Items, encode},
-    holds,
     listeners::Listener,
     objects::{Object, Objects, oldest_first},
     spec,
@@ -92,7 +91,7 @@ pub fn resolve(
     for object in oldest_first(&objects.gateways) {
         let meta = &object.meta;
         let spec = &object.spec;
-        let of_class = match objects.classes.get(&format!("/{}", spec.gateway_class_name)) {
+        let class_fault = match objects.classes.get(&format!("/{}", spec.gateway_class_name)) {
             Some(class) if class.spec.controller_name == CONTROLLER => class_refusal(&class.spec),
             Some(_) => {
                 foreign.insert(meta.uid.clone());
@@ -103,7 +102,7 @@ pub fn resolve(
             None => continue,
         };
         let address = addresses.get(&(&*meta.namespace, &*meta.uid)).copied();
-        let mut gateway = Gateway::new(object, of_class, address, has_pool);
+        let mut gateway = Gateway::new(object, class_fault, address, has_pool);
         if let Some(reference) = &spec.tls.backend.client_certificate_ref {
             let (key, fault) = certificates.certificate(
                 objects,
@@ -129,7 +128,7 @@ fn place_listeners(
     node_ports: NodePortRange,
     previous: &[Gateway],
 ) {
-    let mut ports = holds::reserve(objects, gateways, previous);
+    let mut ports = reservations::reserve(objects, gateways, previous);
     let mut sets = HashMap::new();
     for gateway in gateways {
         ports.place(&mut gateway.listeners, node_ports);
@@ -201,7 +200,7 @@ fn requested_address(addresses: &[spec::Typed], has_pool: bool) -> Result<Option
 impl Gateway {
     fn new(
         object: &Arc<Object<spec::Gateway>>,
-        of_class: Option<Fault>,
+        class_fault: Option<Fault>,
         address: Option<IpAddr>,
         has_pool: bool,
     ) -> Self {
@@ -213,7 +212,7 @@ impl Gateway {
                 "skiff takes no parameters; remove infrastructure.parametersRef",
             )
         });
-        let parameters = parameters.or(of_class);
+        let parameters = parameters.or(class_fault);
         let mut types = spec.addresses.iter().flat_map(|address| &address.r#type);
         let unsupported = types.any(|name| name != "IPAddress").then(|| {
             Fault::new(

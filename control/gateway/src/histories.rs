@@ -89,7 +89,7 @@ impl Cluster {
                 .and_then(Value::as_array_mut);
             for entry in entries.into_iter().flatten() {
                 let conditions = entry["conditions"].as_array_mut().unwrap();
-                conditions.retain(|known| known["type"] != holds::CONDITION);
+                conditions.retain(|known| known["type"] != reservations::CONDITION);
             }
         }
     }

@@ -4,10 +4,9 @@
 //! - An *item* is one keyed entry of the nodes' configuration: a listener, a route, a certificate or a set of
 //!   CAs.
 //! - A *fault* is the reason and message of a condition that reports a problem.
-//! - A *claim* is a listener's request for a host name on a port, and a *hold* is a claim that has been
-//!   granted.
-//! - A *binding* is a resolved route, and the *frame* is the part of a resolution that does not depend on
-//!   routes.
+//! - A *claim* is a listener's request for a host name on a port, and a *reservation* is a claim that has
+//!   been granted.
+//! - A *binding* is a resolved route.
 //! - A *stall* says what a Gateway or a route waits for.
 //!
 //! ```text
@@ -22,13 +21,13 @@ mod gateways;
 mod growth;
 #[cfg(test)]
 mod histories;
-mod holds;
 mod hostname;
 mod kind;
 mod listeners;
 mod objects;
 mod policies;
 mod ports;
+mod reservations;
 mod resolver;
 mod routes;
 mod spec;

@@ -15,7 +15,7 @@ use skiff_protocol::names::load_balancer::FROM_POOL;
 use crate::{
     Fault, Kind,
     certificates::Source,
-    holds::Verdict,
+    reservations::ListenerDecision,
     spec::{self, Labels, Reference},
 };
 
@@ -66,7 +66,7 @@ pub struct Object<S> {
     pub spec: S,
     /// The whole object, in bytes that are shared with the store.
     json: Bytes,
-    verdicts: OnceLock<Vec<Verdict>>,
+    decisions: OnceLock<Vec<ListenerDecision>>,
 }
 
 impl<S: DeserializeOwned + Default> Object<S> {
@@ -80,15 +80,16 @@ impl<S: DeserializeOwned + Default> Object<S> {
             meta,
             spec,
             json,
-            verdicts: OnceLock::new(),
+            decisions: OnceLock::new(),
         })
     }
 }
 
 impl<S> Object<S> {
     /// Returns the stored decisions about the listeners of a Gateway or ListenerSet.
-    pub fn verdicts(&self) -> &[Verdict] {
-        self.verdicts.get_or_init(|| Verdict::read_all(&self.status()))
+    pub fn decisions(&self) -> &[ListenerDecision] {
+        self.decisions
+            .get_or_init(|| ListenerDecision::read_all(&self.status()))
     }
 
     /// Decodes the stored status; null if there is none.

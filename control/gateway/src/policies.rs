@@ -58,7 +58,7 @@ impl Policies {
     }
 
     /// Returns the keys of all policies that name a Service.
-    pub fn of_service(&self, service: &str) -> impl Iterator<Item = &String> {
+    pub fn for_service(&self, service: &str) -> impl Iterator<Item = &String> {
         self.by_service
             .get(service)
             .into_iter()
@@ -67,7 +67,7 @@ impl Policies {
     }
 
     /// Returns the oldest policy for this port, else the oldest for the whole Service.
-    pub fn of_port(&self, service: &str, port_name: &str) -> Option<&Policy> {
+    pub fn for_port(&self, service: &str, port_name: &str) -> Option<&Policy> {
         let known = self.by_service.get(service)?;
         let find = |wanted| known.iter().find(|(section, _)| section.as_deref() == wanted);
         self.by_key.get(&find(Some(port_name)).or_else(|| find(None))?.1)

@@ -1,7 +1,7 @@
 //! Decides which listeners get their ports and host names.
 //!
 //! Listeners are placed in the order of the Gateway API, by age. But a listener is also refused if it
-//! conflicts with a hold of another namespace, so between namespaces age decides only among listeners that
+//! conflicts with a reservation of another namespace, so between namespaces age decides only among listeners that
 //! ask at the same time.
 
 use std::collections::HashMap;
@@ -66,18 +66,18 @@ impl Claim {
             && covers(&other.hostname, &self.hostname)
     }
 
-    /// Whether only the order of the Gateway API decides between this claim and a hold. That is so within a
+    /// Whether only the order of the Gateway API decides between this claim and a reservation. That is so within a
     /// namespace, and for a Gateway against its own ListenerSets, over which the specification gives it
     /// precedence.
-    fn may_displace(&self, hold: &Self) -> bool {
-        self.namespace == hold.namespace || self.gateway == hold.gateway && !self.is_of_set
+    fn may_displace(&self, reservation: &Self) -> bool {
+        self.namespace == reservation.namespace || self.gateway == reservation.gateway && !self.is_of_set
     }
 }
 
 /// The claims on one port.
 #[derive(Default)]
 struct Port {
-    holds: Vec<Claim>,
+    reservations: Vec<Claim>,
     placed: Vec<Claim>,
 }
 
@@ -85,14 +85,18 @@ impl Port {
     fn refusal(&self, claim: &Claim) -> Option<Fault> {
         // A wider name of another namespace does not cover what the claim's namespace holds under it. A
         // ListenerSet holds its names only on its Gateway, which may have let it under a wildcard.
-        let own_holds = self.holds.iter().filter(|hold| {
-            hold.namespace == claim.namespace
-                && (hold.gateway == claim.gateway || !hold.is_of_set)
-                && covers(&hold.hostname, &claim.hostname)
+        let own_reservations = self.reservations.iter().filter(|reservation| {
+            reservation.namespace == claim.namespace
+                && (reservation.gateway == claim.gateway || !reservation.is_of_set)
+                && covers(&reservation.hostname, &claim.hostname)
         });
-        let narrowest = own_holds.max_by_key(|hold| (hold.hostname == claim.hostname, hold.hostname.len()));
-        let holds = self.holds.iter().filter(|hold| !claim.may_displace(hold));
-        self.placed.iter().chain(holds).find_map(|other| {
+        let narrowest = own_reservations
+            .max_by_key(|reservation| (reservation.hostname == claim.hostname, reservation.hostname.len()));
+        let reservations = self
+            .reservations
+            .iter()
+            .filter(|reservation| !claim.may_displace(reservation));
+        self.placed.iter().chain(reservations).find_map(|other| {
             let is_exempt = narrowest.is_some_and(|own| covers(&other.hostname, &own.hostname));
             claim.conflict(other).or_else(|| {
                 let message = "a Gateway of another namespace covers this host name on this port";
@@ -112,15 +116,15 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// Reserves a claim for its namespace, unless an earlier hold excludes it. All holds must be added before
+    /// Reserves a claim for its namespace, unless an earlier reservation excludes it. All reservations must be added before
     /// any listener is placed.
-    pub fn hold(&mut self, claim: Claim) {
-        let holds = &mut self.ports.entry(claim.key()).or_default().holds;
+    pub fn reserve(&mut self, claim: Claim) {
+        let reservations = &mut self.ports.entry(claim.key()).or_default().reservations;
         let excludes = |earlier: &Claim| {
             !claim.may_displace(earlier) && !earlier.may_displace(&claim) && claim.conflict(earlier).is_some()
         };
-        if !holds.iter().any(excludes) {
-            holds.push(claim);
+        if !reservations.iter().any(excludes) {
+            reservations.push(claim);
         }
     }
 

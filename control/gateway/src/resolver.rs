@@ -17,7 +17,6 @@ use crate::{
     certificates::{Certificates, Source},
     feed::{Items, Snapshot},
     gateways::{self, Parents},
-    holds,
     objects::{ByKey, Object, Objects, Service},
     policies::Policies,
     routes::{self, Binding, Patterns, Scope},
@@ -85,14 +84,14 @@ struct RouteChange {
 
 /// The results that do not depend on routes.
 #[derive(Default)]
-struct Frame {
+struct GatewayState {
     gateways: Arc<[Gateway]>,
     foreign_gateways: Arc<BTreeSet<String>>,
     parents: Parents,
     policies: Policies,
     certificates: Certificates,
     items: Items,
-    /// The statuses of classes, and of objects that must give up their holds.
+    /// The statuses of classes, and of objects that must give up their reservations.
     updates: Vec<Arc<Update>>,
     stalls: Vec<Stall>,
 }
@@ -101,7 +100,7 @@ struct Frame {
 #[derive(Default, PartialEq)]
 struct Changes {
     some_route: bool,
-    frame: bool,
+    gateways: bool,
     all_routes: bool,
     namespaces: HashSet<String>,
     services: HashSet<String>,
@@ -120,7 +119,7 @@ pub struct Resolver {
     /// Whether there has been a resolution. The first must have all routes, so until then no change is
     /// staged.
     has_resolved: bool,
-    frame: Frame,
+    gateway_state: GatewayState,
     /// The Gateways that nodes got last, which may be those of an earlier resolver.
     served: Arc<[Gateway]>,
     changes: Changes,
@@ -175,7 +174,7 @@ impl Resolver {
                 } else {
                     objects.namespaces.remove(&key);
                 }
-                changes.frame |= !objects.listener_sets.is_empty();
+                changes.gateways |= !objects.listener_sets.is_empty();
                 changes.namespaces.insert(meta.name);
             }
             Kind::Service => {
@@ -185,15 +184,15 @@ impl Resolver {
                     .map(Service::from);
                 let old = objects.services.remove(&key);
                 if old != new {
-                    changes.frame |= old.iter().chain(&new).any(|service| service.address.is_some())
-                        || self.frame.policies.of_service(&key).next().is_some();
+                    changes.gateways |= old.iter().chain(&new).any(|service| service.address.is_some())
+                        || self.gateway_state.policies.for_service(&key).next().is_some();
                     changes.services.insert(key.clone());
                 }
                 objects.services.extend(new.map(|new| (key, new)));
             }
             Kind::Secret | Kind::ConfigMap => {
                 let key = (kind, key);
-                changes.frame |= self.frame.certificates.consulted.contains(&key);
+                changes.gateways |= self.gateway_state.certificates.consulted.contains(&key);
                 let old = objects.sources.remove(&key);
                 if let Some(source) = json.and_then(|json| Source::new(json, old)) {
                     objects.sources.insert(key, source);
@@ -300,24 +299,24 @@ impl Resolver {
     /// in RFC 3339.
     pub fn resolve(&mut self, now: &str) -> Resolution {
         self.has_resolved = true;
-        if self.changes.frame {
-            let new = Frame::new(&self.objects, self.has_pool, self.node_ports, &self.served, now);
+        if self.changes.gateways {
+            let new = GatewayState::new(&self.objects, self.has_pool, self.node_ports, &self.served, now);
             self.served = Arc::clone(&new.gateways);
-            let old = mem::replace(&mut self.frame, new);
+            let old = mem::replace(&mut self.gateway_state, new);
             self.changes.all_routes |=
-                old.parents != self.frame.parents || old.policies != self.frame.policies;
+                old.parents != self.gateway_state.parents || old.policies != self.gateway_state.policies;
         }
         self.bind_routes(now);
-        let frame = &self.frame;
-        let mut items = frame.items.clone();
-        let mut updates = frame.updates.clone();
-        let mut stalls = frame.stalls.clone();
+        let gateway_state = &self.gateway_state;
+        let mut items = gateway_state.items.clone();
+        let mut updates = gateway_state.updates.clone();
+        let mut stalls = gateway_state.stalls.clone();
         items.reserve(self.snapshot.items.len());
         let mut attached: BTreeMap<&str, usize> = BTreeMap::new();
         let mut ancestors: HashMap<&str, BTreeSet<&str>> = HashMap::new();
         for ((_, _, kind), route) in self.routes.values().flatten() {
             if let Some(binding) = &route.binding {
-                stalls.extend(stalls::of_route(&self.objects, *kind, &route.object, binding));
+                stalls.extend(stalls::for_route(&self.objects, *kind, &route.object, binding));
             }
             updates.extend(route.status.as_ref().and_then(|(_, update)| update.clone()));
             let (Some(binding), Some((true, _))) = (&route.binding, &route.status) else {
@@ -334,21 +333,22 @@ impl Resolver {
                     .extend(binding.gateways.iter().map(String::as_str));
             }
         }
-        for (key, policy) in &frame.policies.by_key {
+        for (key, policy) in &gateway_state.policies.by_key {
             let gateways = ancestors.remove(&**key).unwrap_or_default();
-            updates
-                .extend(status::of_policy(&self.objects.policies[key], policy, &gateways, now).map(Arc::new));
+            updates.extend(
+                status::for_policy(&self.objects.policies[key], policy, &gateways, now).map(Arc::new),
+            );
             let roots = policy.tls.as_ref().ok().and_then(|tls| tls.roots.as_deref());
             if !gateways.is_empty()
                 && let Some(key) = roots
             {
-                items.insert(key.into(), frame.certificates.items[key].clone());
+                items.insert(key.into(), gateway_state.certificates.items[key].clone());
             }
         }
         self.snapshot = self.snapshot.advance(items);
         Resolution {
-            gateways: Arc::clone(&frame.gateways),
-            foreign_gateways: Arc::clone(&frame.foreign_gateways),
+            gateways: Arc::clone(&gateway_state.gateways),
+            foreign_gateways: Arc::clone(&gateway_state.foreign_gateways),
             has_class: self.objects.classes.contains_key(&format!("/{BUILT_IN_CLASS}")),
             updates,
             stalls,
@@ -365,8 +365,8 @@ impl Resolver {
         let changes = mem::take(&mut self.changes);
         let scope = Scope {
             objects: &self.objects,
-            parents: &self.frame.parents,
-            policies: &self.frame.policies,
+            parents: &self.gateway_state.parents,
+            policies: &self.gateway_state.policies,
         };
         let over_limit = Fault::unsupported(format!(
             "the routes of this namespace would take more than {} MiB on each node",
@@ -416,7 +416,7 @@ impl Resolver {
                 }
                 if route.status.as_ref().is_none_or(|(fitted, _)| *fitted != fits) {
                     let update =
-                        status::of_route(*kind, &route.object, binding, (!fits).then_some(&over_limit), now);
+                        status::for_route(*kind, &route.object, binding, (!fits).then_some(&over_limit), now);
                     route.status = Some((fits, update.map(Arc::new)));
                 }
             }
@@ -430,7 +430,7 @@ fn replace<S: DeserializeOwned + Default>(
     json: Option<Bytes>,
     changes: &mut Changes,
 ) -> serde_json::Result<()> {
-    changes.frame = true;
+    changes.gateways = true;
     objects.remove(&meta.key());
     if let Some(json) = json {
         objects.insert(meta.key(), Arc::new(Object::parse(meta, json)?));
@@ -438,7 +438,7 @@ fn replace<S: DeserializeOwned + Default>(
     Ok(())
 }
 
-impl Frame {
+impl GatewayState {
     fn new(
         objects: &Objects,
         has_pool: bool,
@@ -456,15 +456,15 @@ impl Frame {
         let classes = objects
             .classes
             .values()
-            .filter_map(|class| status::of_class(class, now));
+            .filter_map(|class| status::for_class(class, now));
         Self {
             parents: gateways.iter().flat_map(Gateway::parents).collect(),
             policies: Policies::resolve(objects, &mut certificates),
             updates: classes
-                .chain(holds::releases(objects, &gateways))
+                .chain(reservations::releases(objects, &gateways))
                 .map(Arc::new)
                 .collect(),
-            stalls: stalls::of_gateways(objects),
+            stalls: stalls::for_gateways(objects),
             gateways: gateways.into(),
             foreign_gateways: Arc::new(foreign),
             certificates,

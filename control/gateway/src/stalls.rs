@@ -56,7 +56,7 @@ fn lacks_class(objects: &Objects, gateway: &spec::Gateway) -> bool {
 }
 
 /// Returns the stalls of the Gateways whose class does not exist.
-pub(crate) fn of_gateways(objects: &Objects) -> Vec<Stall> {
+pub(crate) fn for_gateways(objects: &Objects) -> Vec<Stall> {
     let mut stalls = Vec::new();
     for gateway in objects.gateways.values() {
         if lacks_class(objects, &gateway.spec) {
@@ -69,7 +69,7 @@ pub(crate) fn of_gateways(objects: &Objects) -> Vec<Stall> {
 }
 
 /// Returns the stall of a route that none of its parents can serve. The message is about the first parent.
-pub(crate) fn of_route(
+pub(crate) fn for_route(
     objects: &Objects,
     kind: Kind,
     route: &Object<spec::Route>,

@@ -146,7 +146,7 @@ impl Applier {
     /// Lists the folder. Returns `None` if it is refused or unreadable, which [`Self::apply_folder`] reports.
     async fn list(&self) -> Option<Listing> {
         let dir = self.config.dir.clone();
-        spawn_blocking(move || Listing::of(&dir)).await.ok()?.ok()
+        spawn_blocking(move || Listing::scan(&dir)).await.ok()?.ok()
     }
 
     /// Waits until the files have changed and settled, and updates `listing`. Returns false if the `deadline`
@@ -181,7 +181,7 @@ impl Applier {
     {
         let dir = self.config.dir.clone();
         let (mut manifests, mut errors) =
-            spawn_blocking(move || Listing::of(&dir).map(|listing| listing.read())).await??;
+            spawn_blocking(move || Listing::scan(&dir).map(|listing| listing.read())).await??;
         if self.list().await.as_ref() != settled {
             return Ok(None);
         }

@@ -99,7 +99,7 @@ fn read_failed(path: &Path) -> impl FnOnce(io::Error) -> FolderError {
 /// # Errors
 /// Fails if the folder is refused, or with the errors of all files that have one.
 pub fn read_whole(dir: &Path) -> Result<Vec<Manifest>, FolderError> {
-    let (manifests, errors) = Listing::of(dir)?.read();
+    let (manifests, errors) = Listing::scan(dir)?.read();
     if !errors.is_empty() {
         return Err(FolderError::InvalidFiles(Report::new(dir, 0, errors).errors));
     }
@@ -147,8 +147,8 @@ struct Stamp {
 impl Listing {
     /// Finds the `.yaml`, `.yml` and `.json` files in `dir` and below, without hidden ones. Follows symlinks.
     /// Fails if an untrusted user could write any of them.
-    pub fn of(dir: &Path) -> Result<Self, FolderError> {
-        let trust = Trust::of(dir)?;
+    pub fn scan(dir: &Path) -> Result<Self, FolderError> {
+        let trust = Trust::for_folder(dir)?;
         let mut files = BTreeMap::new();
         let mut count = 0;
         let mut pending = vec![(dir.to_owned(), 0)];
@@ -390,7 +390,7 @@ mod tests {
         ] {
             fs::write(dir.path().join(file), text).unwrap();
         }
-        let (manifests, errors) = Listing::of(dir.path()).unwrap().read();
+        let (manifests, errors) = Listing::scan(dir.path()).unwrap().read();
         let names: Vec<_> = manifests.iter().map(|manifest| &manifest.key.name).collect();
         assert_eq!(names, ["one", "two", "three"]);
         assert_eq!(manifests[1].object["metadata"]["labels"]["a"], "b");
@@ -412,7 +412,7 @@ mod tests {
         let read = |text: &str| {
             let dir = tempfile::tempdir().unwrap();
             fs::write(dir.path().join("a.yaml"), text).unwrap();
-            let (manifests, errors) = Listing::of(dir.path()).unwrap().read();
+            let (manifests, errors) = Listing::scan(dir.path()).unwrap().read();
             assert_eq!(errors, [""; 0], "{text}");
             Vec::from_iter(manifests.into_iter().map(|manifest| manifest.object))
         };
@@ -441,7 +441,7 @@ mod tests {
         let refusal = |prepare: fn(&Path)| {
             let dir = tempfile::tempdir().unwrap();
             prepare(dir.path());
-            Listing::of(dir.path()).err().unwrap().to_string()
+            Listing::scan(dir.path()).err().unwrap().to_string()
         };
         assert!(
             refusal(|dir| fs::set_permissions(dir, fs::Permissions::from_mode(0o777)).unwrap())

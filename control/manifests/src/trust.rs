@@ -74,7 +74,7 @@ pub struct Trust {
 impl Trust {
     /// Finds the trusted users of a folder. Fails if an untrusted user has put the folder, or a directory
     /// above it, in its place.
-    pub fn of(folder: &Path) -> Result<Self> {
+    pub fn for_folder(folder: &Path) -> Result<Self> {
         // If the setting cannot be read, hard links count as unprotected, which trusts fewer files.
         let setting = fs::read_to_string("/proc/sys/fs/protected_hardlinks");
         let mut trust = Self {
@@ -265,7 +265,7 @@ mod tests {
         let file = dir.path().join("a.yaml");
         fs::write(&file, MANIFEST).unwrap();
         fs::hard_link(&file, dir.path().join("other")).unwrap();
-        let mut trust = Trust::of(dir.path()).unwrap();
+        let mut trust = Trust::for_folder(dir.path()).unwrap();
         for (mode, is_protected, is_accepted) in
             [(0o644, true, true), (0o664, true, false), (0o644, false, false)]
         {

@@ -47,7 +47,7 @@ pub(crate) struct Image {
 }
 
 impl Image {
-    pub fn of(state: &State, at: Position) -> Self {
+    pub fn from_state(state: &State, at: Position) -> Self {
         let (floor, events) = state.history.tail(HISTORY_BYTES);
         Self {
             at,
@@ -60,7 +60,7 @@ impl Image {
 
     /// Rebases the state onto a new group of `member` alone, whose log is at `index` and `term`. Drops the
     /// history, and continues at `revision`.
-    pub fn of_new_group(mut self, member: u64, (index, term): (u64, u64), revision: Revision) -> Self {
+    pub fn rebase(mut self, member: u64, (index, term): (u64, u64), revision: Revision) -> Self {
         let members = members_of_one(member);
         self.at = Position { index, term, members };
         self.revision = revision;

@@ -146,13 +146,13 @@ impl StateMachine for Machine {
 
     fn checkpoint(&mut self, at: Position) -> Job<()> {
         let index = at.index;
-        let image = Image::of(&self.watched.state.read(), at);
+        let image = Image::from_state(&self.watched.state.read(), at);
         let checkpoints = self.checkpoints.clone();
         Box::new(move || checkpoints.replace(index, image.bytes(), &|out| image.write(out)))
     }
 
     fn snapshot(&mut self, at: Position) -> Job<Vec<u8>> {
-        let image = Image::of(&self.watched.state.read(), at);
+        let image = Image::from_state(&self.watched.state.read(), at);
         Box::new(move || {
             let mut out = Vec::new();
             image.write(&mut out)?;

@@ -35,7 +35,7 @@ struct Leaf {
 
 impl Leaf {
     /// Creates a leaf from at least one entry.
-    fn of(entries: Vec<StoredEntry>) -> Self {
+    fn new(entries: Vec<StoredEntry>) -> Self {
         Self {
             first: entries[0].key.clone(),
             entries: Arc::new(entries),
@@ -81,7 +81,7 @@ impl Map {
         let place = self.place(&entry.key);
         let leaves = Arc::make_mut(&mut self.leaves);
         if leaves.is_empty() {
-            leaves.push(Leaf::of(vec![entry]));
+            leaves.push(Leaf::new(vec![entry]));
             self.len = 1;
             return None;
         }
@@ -107,7 +107,7 @@ impl Map {
             _ => leaf.insert(place.at, entry),
         }
         leaf.shrink_to_fit();
-        leaves.insert(place.leaf + 1, Leaf::of(right));
+        leaves.insert(place.leaf + 1, Leaf::new(right));
         None
     }
 

@@ -45,9 +45,9 @@ fn revision_after(stored: Revision, now: SystemTime) -> Revision {
 }
 
 /// Rebases an image onto a group of `member` alone, whose log is at `position`.
-fn of_new_group(image: Image, member: u64, position: (u64, u64)) -> Image {
+fn rebase(image: Image, member: u64, position: (u64, u64)) -> Image {
     let revision = revision_after(image.revision(), SystemTime::now());
-    image.of_new_group(member, position, revision)
+    image.rebase(member, position, revision)
 }
 
 /// A state to be written to a file.
@@ -57,11 +57,11 @@ pub struct Snapshot(Image);
 const INITIAL_POSITION: (u64, u64) = (1, 1);
 
 impl Snapshot {
-    pub(crate) fn of(state: &State) -> Self {
+    pub(crate) fn from_state(state: &State) -> Self {
         let (index, term) = INITIAL_POSITION;
         let members = members_of_one(1);
         let at = Position { index, term, members };
-        Self(Image::of(state, at))
+        Self(Image::from_state(state, at))
     }
 
     /// Reads a whole snapshot, and verifies its checksums. Blocks.
@@ -77,12 +77,12 @@ impl Snapshot {
     /// # Errors
     /// The directory holds a store, or cannot be written.
     pub fn restore(self, dir: &Path, member: u64) -> Result<Summary, OpenError> {
-        let image = of_new_group(self.0, member, INITIAL_POSITION);
+        let image = rebase(self.0, member, INITIAL_POSITION);
         let directory = Directory::open(dir)?;
         if !directory.is_empty() {
             return Err(OpenError::NotEmpty { dir: dir.into() });
         }
-        let summary = Summary::of(image.revision(), image.entries());
+        let summary = Summary::new(image.revision(), image.entries());
         CheckpointStorage::replace(&directory, &|out| image.write(out))
             .map_err(failed("write", &directory.checkpoint()))?;
         Ok(summary)
@@ -122,7 +122,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    fn of<'a>(revision: Revision, entries: impl Iterator<Item = &'a crate::StoredEntry>) -> Self {
+    fn new<'a>(revision: Revision, entries: impl Iterator<Item = &'a crate::StoredEntry>) -> Self {
         let mut summary = Self {
             revision,
             keys: 0,
@@ -160,7 +160,7 @@ fn read(path: &Path) -> Result<Image, OpenError> {
 /// know.
 pub fn inspect(path: &Path) -> Result<Summary, OpenError> {
     let image = read(path)?;
-    Ok(Summary::of(image.revision(), image.entries()))
+    Ok(Summary::new(image.revision(), image.entries()))
 }
 
 /// The values of some entries, by key.
@@ -221,13 +221,13 @@ impl Offline {
 
     /// Returns a snapshot of everything on this disk.
     pub fn snapshot(&self) -> Snapshot {
-        Snapshot::of(&self.watched.state.read())
+        Snapshot::from_state(&self.watched.state.read())
     }
 
     /// Summarizes the store's content.
     pub fn summary(&self) -> Summary {
         let state = self.watched.state.read();
-        Summary::of(state.revision, state.map.iter())
+        Summary::new(state.revision, state.map.iter())
     }
 
     /// Returns the values whose keys start with `prefix`.
@@ -265,8 +265,8 @@ impl Offline {
     /// The checkpoint can't be written.
     pub fn force_single_member(self) -> Result<PathBuf, OpenError> {
         let log = (self.replayed.at.index, self.replayed.at.term);
-        let image = Image::of(&self.watched.state.read(), self.replayed.at);
-        let image = of_new_group(image, self.member, log);
+        let image = Image::from_state(&self.watched.state.read(), self.replayed.at);
+        let image = rebase(image, self.member, log);
         let path = self.directory.checkpoint();
         CheckpointStorage::replace(&*self.directory, &|out| image.write(out))
             .map_err(failed("write", &path))?;

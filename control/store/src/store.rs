@@ -331,7 +331,7 @@ impl Store {
     /// As [`watch`](Self::watch).
     pub fn watch_indexed(&self, prefix: &[u8], term: &[u8], after: Revision) -> Result<Watch, Error> {
         let topic = Name::Term(Bytes::copy_from_slice(term));
-        Watch::of_topic(&self.inner.watched, topic, prefix, after, Delivery::InRounds)
+        Watch::on_topic(&self.inner.watched, topic, prefix, after, Delivery::InRounds)
     }
 
     /// Watches the changes of one key, like [`watch_in_rounds`](Self::watch_in_rounds).
@@ -340,7 +340,7 @@ impl Store {
     /// As [`watch`](Self::watch).
     pub fn watch_key(&self, key: &Bytes, after: Revision) -> Result<Watch, Error> {
         let topic = Name::Key(key.clone());
-        Watch::of_topic(&self.inner.watched, topic, key, after, Delivery::InRounds)
+        Watch::on_topic(&self.inner.watched, topic, key, after, Delivery::InRounds)
     }
 
     /// Watches the changes that a filter selects, like [`watch_in_rounds`](Self::watch_in_rounds). The rounds
@@ -351,7 +351,7 @@ impl Store {
     pub fn watch_filtered(&self, filter: crate::Filter, after: Revision) -> Result<Watch, Error> {
         let prefix = filter.prefix.clone();
         let topic = Name::Filter(filter.into());
-        Watch::of_topic(&self.inner.watched, topic, &prefix, after, Delivery::InRounds)
+        Watch::on_topic(&self.inner.watched, topic, &prefix, after, Delivery::InRounds)
     }
 
     /// Number of keys with this prefix now.
@@ -395,7 +395,7 @@ impl Store {
     /// Takes a snapshot of the state as applied here. It is cheap to take, and writing it blocks no other
     /// operation.
     pub fn snapshot(&self) -> Snapshot {
-        Snapshot::of(&self.inner.watched.state.read())
+        Snapshot::from_state(&self.inner.watched.state.read())
     }
 
     /// Subscribes to this member's view of the leadership.

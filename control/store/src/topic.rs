@@ -162,7 +162,7 @@ struct Tables {
 }
 
 impl Tables {
-    fn of<'a>(&mut self, name: &'a Name) -> (&mut Table, &'a Bytes) {
+    fn table_for<'a>(&mut self, name: &'a Name) -> (&mut Table, &'a Bytes) {
         match name {
             Name::Prefix(prefix) => (&mut self.prefixes, prefix),
             Name::Term(term) => (&mut self.terms, term),
@@ -187,7 +187,7 @@ impl Topics {
     /// for every start within it.
     pub fn join(&self, name: &Name, floor: Revision, now: Revision) -> Arc<Topic> {
         let mut tables = self.0.lock();
-        let (table, key) = tables.of(name);
+        let (table, key) = tables.table_for(name);
         let (topic, watchers) = table.entry(key.clone()).or_insert_with(|| {
             let topic = Topic {
                 filter: match name {
@@ -212,7 +212,7 @@ impl Topics {
 
     pub fn leave(&self, name: &Name) {
         let mut tables = self.0.lock();
-        let (table, name) = tables.of(name);
+        let (table, name) = tables.table_for(name);
         if let Some((_, watchers)) = table.get_mut(name) {
             *watchers -= 1;
             if *watchers == 0 {

@@ -134,11 +134,11 @@ impl Watch {
         delivery: Delivery,
     ) -> Result<Self, Error> {
         let topic_name = Name::Prefix(Bytes::copy_from_slice(crate::key::folder(prefix)));
-        Self::of_topic(watched, topic_name, prefix, after, delivery)
+        Self::on_topic(watched, topic_name, prefix, after, delivery)
     }
 
     /// Starts watching the keys of a topic that have `prefix`.
-    pub(crate) fn of_topic(
+    pub(crate) fn on_topic(
         watched: &Arc<WatchedState>,
         topic_name: Name,
         prefix: &[u8],

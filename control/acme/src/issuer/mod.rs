@@ -1,4 +1,4 @@
-//! Brings the Secrets of one namespace in line with the plan, with one order per turn.
+//! Brings the Secrets of one namespace in line with the plan, with one order per reconcile.
 
 pub mod challenges;
 mod events;
@@ -28,7 +28,7 @@ use crate::{
 };
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_mins(3);
-/// The longest time between turns. A recheck notices a clock that has jumped, and repeats the events that
+/// The longest time between reconciles. A recheck notices a clock that has jumped, and repeats the events that
 /// have expired.
 const RECHECK_INTERVAL: Duration = Duration::from_mins(10);
 
@@ -36,7 +36,7 @@ pub struct Issuer {
     api: Arc<dyn Api>,
     settings: Arc<Settings>,
     plan: watch::Receiver<Plan>,
-    /// Held while the account is opened, so that only one turn registers it.
+    /// Held while the account is opened, so that only one reconcile registers it.
     account: Mutex<()>,
 }
 
@@ -50,23 +50,23 @@ impl Issuer {
         }
     }
 
-    /// Reconciles a namespace, and returns the time until its next turn. May be cancelled at any point.
-    pub async fn take_turn(&self, namespace: &str) -> Result<Option<Duration>, Error> {
+    /// Reconciles a namespace, and returns the time until its next reconcile. May be cancelled at any point.
+    pub async fn reconcile(&self, namespace: &str) -> Result<Option<Duration>, Error> {
         let api = &*self.api;
         let mut delay = None;
         let object = find(api, core("namespaces"), "", namespace).await?;
         if let Some(object) = object.filter(|object| !has(object, "metadata.deletionTimestamp")) {
             let owner = json!({"apiVersion": "v1", "kind": "Namespace", "name": namespace, "uid": object["metadata"]["uid"]});
             let history = State::load(api, &format!(".{namespace}"), &[owner]).await?;
-            let mut turn = Turn {
+            let mut reconciler = Reconciler {
                 issuer: self,
                 api,
                 namespace,
                 history,
             };
             let requests = self.requests(namespace);
-            let next = turn.run(&requests).await?;
-            turn.history.save(api).await?;
+            let next = reconciler.run(&requests).await?;
+            reconciler.history.save(api).await?;
             if requests != Requests::default() {
                 delay = Some(
                     next.duration_since(Timestamp::now())
@@ -84,15 +84,15 @@ impl Issuer {
     }
 }
 
-struct Turn<'a> {
+struct Reconciler<'a> {
     issuer: &'a Issuer,
     api: &'a dyn Api,
     namespace: &'a str,
     history: State<OrderHistory>,
 }
 
-impl Turn<'_> {
-    /// Reconciles the Secrets up to the first that needs an order, and returns the time of the next turn.
+impl Reconciler<'_> {
+    /// Reconciles the Secrets up to the first that needs an order, and returns the time of the next reconcile.
     async fn run(&mut self, requests: &Requests) -> Result<Timestamp, Error> {
         let config = &self.issuer.settings.config;
         let now = Timestamp::now();
@@ -154,7 +154,7 @@ impl Turn<'_> {
     /// Returns the next step for a Secret, or `None` if an object has to change first.
     async fn examine(&mut self, goal: &Goal<'_>, now: Timestamp) -> Result<Option<Step>, Error> {
         let config = &self.issuer.settings.config;
-        if let Some((host, rival)) = goal
+        if let Some((host, conflict)) = goal
             .request
             .contested
             .iter()
@@ -163,7 +163,7 @@ impl Turn<'_> {
             self.report(
                 goal,
                 Reason::CertificateRefused,
-                &format!("no certificate for {host}: {rival} uses it too"),
+                &format!("no certificate for {host}: {conflict} uses it too"),
             )
             .await;
         }
@@ -183,7 +183,7 @@ impl Turn<'_> {
         if goal.hosts.is_empty() || (secret.is_none() && !goal.request.is_reachable) {
             return Ok(None);
         }
-        let leaf = secret.and_then(|secret| Leaf::of_secret(&secret, &config.directory));
+        let leaf = secret.and_then(|secret| Leaf::from_secret(&secret, &config.directory));
         Ok(Some(self.history.value.step(
             goal,
             leaf.as_ref(),

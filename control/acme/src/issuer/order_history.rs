@@ -45,7 +45,7 @@ pub struct Entry {
     renew_at: Option<Timestamp>,
     pub order: Option<PendingOrder>,
     pub failure: Option<Failure>,
-    /// The certificate that the last turn found in the Secret, if the controller is to renew it.
+    /// The certificate that the last reconcile found in the Secret, if the controller is to renew it.
     served: Option<Validity>,
 }
 

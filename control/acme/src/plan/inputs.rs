@@ -60,9 +60,9 @@ impl Inputs {
         self.mirrors
             .retain(|kind, mirror| mirror.is_synced && kinds.contains(kind));
         for kind in kinds {
-            self.mirrors
-                .entry(kind)
-                .or_insert_with_key(|kind| Mirror::new(self.api.watch(kind.name(), |_| true), Input::of));
+            self.mirrors.entry(kind).or_insert_with_key(|kind| {
+                Mirror::new(self.api.watch(kind.name(), |_| true), Input::from_object)
+            });
         }
     }
 }

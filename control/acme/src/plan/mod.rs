@@ -41,7 +41,7 @@ pub struct Requests {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Request {
     pub hosts: Hosts,
-    /// The hosts that another namespace also uses, each with the rival object. Such a host is renewed, but
+    /// The hosts that another namespace also uses, each with the conflicting object. Such a host is renewed, but
     /// gets no first certificate.
     pub contested: BTreeMap<String, Reference>,
     pub applicants: Vec<Reference>,
@@ -95,12 +95,12 @@ impl Requests {
     }
 
     fn add(&mut self, source: &Source, secret: &str, host: &str, owners: &Owners<'_>) {
-        let rival = owners.rival(source, host);
+        let conflict = owners.conflict(source, host);
         let request = self.by_secret.entry(secret.to_owned()).or_default();
         request.hosts.insert(host.to_owned());
         request
             .contested
-            .extend(rival.map(|rival| (host.to_owned(), rival.reference.clone())));
+            .extend(conflict.map(|conflict| (host.to_owned(), conflict.reference.clone())));
         request.is_reachable |= source.is_reachable;
         if request.applicants.len() < MAX_APPLICANTS && !request.applicants.contains(&source.reference) {
             request.applicants.push(source.reference.clone());

@@ -82,7 +82,7 @@ impl<'a> Owners<'a> {
     /// Returns an object of another namespace that uses the host, and may have been first. The order of
     /// claims is known only among Ingresses: the age of a Gateway proves nothing, because an edit can add a
     /// host.
-    pub fn rival(&self, applicant: &Source, host: &str) -> Option<&'a Source> {
+    pub fn conflict(&self, applicant: &Source, host: &str) -> Option<&'a Source> {
         let names = wildcards(host).chain([host.to_owned()]);
         let gateways = names
             .flat_map(|name| self.claims(&name))

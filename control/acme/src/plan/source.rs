@@ -96,7 +96,7 @@ pub struct TlsEntry {
 }
 
 impl Input {
-    pub fn of(object: &Value) -> Option<Self> {
+    pub fn from_object(object: &Value) -> Option<Self> {
         let spec = &object["spec"];
         let name = text(object, "metadata.name").to_owned();
         let source = match text(object, "kind") {

@@ -49,7 +49,11 @@ fn granted(objects: &[Value]) -> String {
         json!({"kind": "IngressClass", "metadata": {"name": "skiff"}, "spec": {"controller": class::BUILT_IN_CONTROLLER}}),
         json!({"kind": "GatewayClass", "metadata": {"name": "skiff"}, "spec": {"controllerName": skiff_gateway::CONTROLLER}}),
     ];
-    let inputs: Vec<_> = classes.iter().chain(objects).filter_map(Input::of).collect();
+    let inputs: Vec<_> = classes
+        .iter()
+        .chain(objects)
+        .filter_map(Input::from_object)
+        .collect();
     let mut plan = plan(&inputs.iter().collect::<Vec<_>>(), &["shop.test".to_owned()]);
     plan.retain(|_, requests| {
         requests

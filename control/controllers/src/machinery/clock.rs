@@ -19,7 +19,7 @@ impl Clock {
 
     /// Starts at `start` and advances as tokio's clock does.
     #[cfg(test)]
-    pub fn of_tokio(start: Timestamp) -> Self {
+    pub fn following_tokio(start: Timestamp) -> Self {
         Self {
             base: Some((start, Instant::now())),
         }

@@ -131,7 +131,7 @@ impl Client {
                 Err(error) if error.is_namespace_terminating() => return Ok(None),
                 created => {
                     if let Some(wait) =
-                        Wait::of_failure("FailedCreate", "create a ControllerRevision", &created)
+                        Wait::from_failure("FailedCreate", "create a ControllerRevision", &created)
                     {
                         self.note_wait(queue, &owner.key(), owner, Some(wait));
                     }

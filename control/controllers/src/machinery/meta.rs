@@ -46,7 +46,7 @@ pub struct OwnerReference<'a> {
 impl<'a> Meta<'a> {
     /// Parses the metadata of an object, and stops there. In the store's bytes, nearly everything else comes
     /// after it.
-    pub fn of(json: &'a [u8]) -> Result<Self, serde_json::Error> {
+    pub fn parse(json: &'a [u8]) -> Result<Self, serde_json::Error> {
         let mut metadata = None;
         let whole = serde_json::Deserializer::from_slice(json).deserialize_map(Search(&mut metadata));
         // The parser reports the unread rest as an error.
@@ -103,19 +103,21 @@ mod tests {
 
     #[test]
     fn metadata_is_found_wherever_it_is() {
-        let of = |json: &str| Meta::of(json.as_bytes()).map(|meta| meta.name.into_owned());
+        let name = |json: &str| Meta::parse(json.as_bytes()).map(|meta| meta.name.into_owned());
         assert_eq!(
-            of(r#"{"kind":"A","metadata":{"name":"a","labels":{"b":"c"}},"spec":{"metadata":{"name":"b"}}}"#)
-                .unwrap(),
+            name(
+                r#"{"kind":"A","metadata":{"name":"a","labels":{"b":"c"}},"spec":{"metadata":{"name":"b"}}}"#
+            )
+            .unwrap(),
             "a"
         );
         assert_eq!(
-            of(r#"{"data":{"metadata":"x"},"metadata":{"name":"a"}}"#).unwrap(),
+            name(r#"{"data":{"metadata":"x"},"metadata":{"name":"a"}}"#).unwrap(),
             "a"
         );
-        assert_eq!(of(r#"{"kind":"A"}"#).unwrap(), "");
-        assert!(of(r#"{"kind":"A","metadata":{"name":"#).is_err());
-        assert!(of(r#"{"kind":"A""#).is_err());
-        assert!(of("[]").is_err());
+        assert_eq!(name(r#"{"kind":"A"}"#).unwrap(), "");
+        assert!(name(r#"{"kind":"A","metadata":{"name":"#).is_err());
+        assert!(name(r#"{"kind":"A""#).is_err());
+        assert!(name("[]").is_err());
     }
 }

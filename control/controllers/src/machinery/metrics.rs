@@ -134,7 +134,7 @@ impl Metrics {
         collector
     }
 
-    pub(super) fn of(&self, controller: &'static str) -> QueueMetrics {
+    pub(super) fn for_controller(&self, controller: &'static str) -> QueueMetrics {
         let name = [("name", controller)];
         QueueMetrics {
             depth: self.depth.get_or_create_owned(&name),

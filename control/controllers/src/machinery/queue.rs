@@ -1,6 +1,6 @@
 //! A queue of keys: each at most once, never while it is being worked on, again later after a failure.
 //!
-//! Namespaces take turns, and one whose reconciles hang leaves workers for the others.
+//! Namespaces are served round robin, and one whose reconciles hang leaves workers for the others.
 //! [`skiff_tasks::shares`] has the rule.
 
 use std::{
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn of_two_delays_the_shorter_counts() {
+    async fn the_shorter_of_two_delays_counts() {
         let queue = Queue::default();
         let start = Instant::now();
         queue.add_after("a", Duration::from_secs(9));

@@ -26,7 +26,7 @@ impl Worker {
     pub fn new(name: &'static str, metrics: &Metrics) -> Self {
         Self {
             name,
-            metrics: metrics.of(name),
+            metrics: metrics.for_controller(name),
         }
     }
 

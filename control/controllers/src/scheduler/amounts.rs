@@ -36,7 +36,7 @@ const MAX_REQUEST: i64 = 1 << 48;
 
 impl Amounts {
     /// Converts a resource list.
-    pub fn of(list: Option<&BTreeMap<String, Quantity>>) -> Self {
+    pub fn from_list(list: Option<&BTreeMap<String, Quantity>>) -> Self {
         let mut amounts = Self::default();
         for (name, quantity) in list.into_iter().flatten() {
             // The API server has validated the quantities.
@@ -130,13 +130,13 @@ pub fn requests(pod: &Pod) -> Amounts {
     };
     let mut running = pod_resources::total(spec, of_container);
     if let Some(list) = spec.resources.as_ref().and_then(|r| r.requests.as_ref()) {
-        let mut whole = Amounts::of(status.and_then(|s| s.allocated_resources.as_ref()));
+        let mut whole = Amounts::from_list(status.and_then(|s| s.allocated_resources.as_ref()));
         whole.raise(&requested(status.and_then(|s| s.resources.as_ref())));
         if is_infeasible {
             // The status lacks a request that the resize adds.
             whole.raise(&running);
         } else {
-            whole.raise(&Amounts::of(Some(list)));
+            whole.raise(&Amounts::from_list(Some(list)));
         }
         if list.contains_key("cpu") {
             running.cpu_milli = whole.cpu_milli;
@@ -146,7 +146,7 @@ pub fn requests(pod: &Pod) -> Amounts {
         }
         running.other.extend(whole.other);
     }
-    running.add(&Amounts::of(spec.overhead.as_ref()));
+    running.add(&Amounts::from_list(spec.overhead.as_ref()));
     let amounts = [
         &mut running.cpu_milli,
         &mut running.memory,
@@ -159,7 +159,7 @@ pub fn requests(pod: &Pod) -> Amounts {
 }
 
 fn requested(resources: Option<&ResourceRequirements>) -> Amounts {
-    Amounts::of(resources.and_then(|r| r.requests.as_ref()))
+    Amounts::from_list(resources.and_then(|r| r.requests.as_ref()))
 }
 
 /// Returns the larger of what the node has admitted for a container and what the container runs with.
@@ -167,7 +167,7 @@ fn allocated(status: &ContainerStatus) -> Option<Amounts> {
     if status.allocated_resources.is_none() && status.resources.is_none() {
         return None;
     }
-    let mut amounts = Amounts::of(status.allocated_resources.as_ref());
+    let mut amounts = Amounts::from_list(status.allocated_resources.as_ref());
     amounts.raise(&requested(status.resources.as_ref()));
     Some(amounts)
 }

@@ -119,7 +119,7 @@ impl Snapshot {
         if relevant {
             state.is_tainted = node.is_cordoned() || node.spec.iter().any(|spec| spec.taints.is_some());
             let list = node.status.as_ref().and_then(|s| s.allocatable.as_ref());
-            state.allocatable = Amounts::of(list);
+            state.allocatable = Amounts::from_list(list);
             let pods = list.and_then(|l| l.get("pods"));
             // A node without a readable limit takes no pod.
             let pods = pods.and_then(|p| p.0.parse::<skiff_resources::quantity::Quantity>().ok());

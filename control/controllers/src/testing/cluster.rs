@@ -39,7 +39,7 @@ pub struct Cluster {
 impl Cluster {
     /// Creates a cluster with the namespaces `default` and `kube-node-lease`. The controllers do not run yet.
     pub fn new() -> Self {
-        let clock = Clock::of_tokio(Timestamp::from_second(1_700_000_000).unwrap());
+        let clock = Clock::following_tokio(Timestamp::from_second(1_700_000_000).unwrap());
         let api = MemoryApi::new(clock.clone());
         for name in ["default", "kube-node-lease"] {
             api.put::<Namespace>(json!({"metadata": {"name": name}}));

@@ -226,9 +226,9 @@ impl RuleResolver<'_> {
         let port = port.ok_or_else(|| missing(&format!("has no {protocol} port {number}")))?;
         let mut tls = Ok(None);
         if !matches!(self.kind, Kind::TcpRoute | Kind::UdpRoute) {
-            self.findings.policies.extend(policies.of_service(&key).cloned());
+            self.findings.policies.extend(policies.for_service(&key).cloned());
             tls = policies
-                .of_port(&key, &port.name)
+                .for_port(&key, &port.name)
                 .map(|policy| policy.tls.clone())
                 .transpose();
         }

@@ -55,7 +55,7 @@ const FEATURES: &[&str] = &[
     "UDPRoute",
 ];
 
-pub fn of_class(class: &Object<spec::Class>, now: &str) -> Option<Update> {
+pub fn for_class(class: &Object<spec::Class>, now: &str) -> Option<Update> {
     if class.spec.controller_name != CONTROLLER {
         return None;
     }

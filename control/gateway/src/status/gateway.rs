@@ -11,7 +11,7 @@ use skiff_protocol::{
 
 use super::{Condition, Fault, Update, merge};
 use crate::{
-    Awaited, GROUP, Gateway, Kind, Meta, Resolution, Stall, gateways::ListenerSet, holds, hostname::covers,
+    Awaited, GROUP, Gateway, Kind, Meta, Resolution, Stall, gateways::ListenerSet, hostname::covers, is_true,
     listeners::Listener,
 };
 
@@ -117,7 +117,7 @@ impl Builder<'_> {
             .map(|fault| Fault::new("Invalid", &fault.message)))
         .or_else(|| gateway.unusable_address.as_ref().or(allocation).cloned())
         .or_else(|| {
-            (!has_address && accepted.holds)
+            (!has_address && accepted.is_true)
                 .then(|| Fault::new("AddressNotAssigned", "waiting for an address"))
         })
         .or_else(|| self.none_programmed(gateway.all_listeners()));
@@ -158,7 +158,7 @@ impl Builder<'_> {
             "addresses": addresses,
             "conditions": merge(&stored, &conditions, meta, self.now),
             "listeners": self.listeners(&gateway.listeners, meta, &stored),
-            "attachedListenerSets": gateway.sets.iter().filter(|set| self.set_accepted(set).holds).count(),
+            "attachedListenerSets": gateway.sets.iter().filter(|set| self.set_accepted(set).is_true).count(),
         });
         Update::unless_stored(Kind::Gateway, meta, &stored, status)
     }
@@ -201,7 +201,7 @@ impl Builder<'_> {
         let meta = &set.object.meta;
         let stored = set.object.status();
         let accepted = self.set_accepted(set);
-        let unprogrammed = if accepted.holds {
+        let unprogrammed = if accepted.is_true {
             self.none_programmed(set.listeners.iter())
         } else {
             Some(accepted.detail.clone())
@@ -248,12 +248,12 @@ impl Builder<'_> {
             Condition::unless("ResolvedRefs", listener.unresolved.as_ref()),
             Condition {
                 name: "Conflicted",
-                holds: conflict.is_some(),
+                is_true: conflict.is_some(),
                 detail: conflict.unwrap_or(Fault::new("NoConflicts", "")),
             },
-            match holds::record(listener) {
-                Some(record) => Condition::with(holds::CONDITION, Fault::new("Held", record)),
-                None => Condition::unless(holds::CONDITION, Some(&Fault::new("NotHeld", ""))),
+            match is_true::record(listener) {
+                Some(record) => Condition::with(reservations::CONDITION, Fault::new("Held", record)),
+                None => Condition::unless(reservations::CONDITION, Some(&Fault::new("NotHeld", ""))),
             },
         ];
         let is_https = |one: &Listener| one.has_port && one.protocol == Some(Protocol::Https);
@@ -340,7 +340,7 @@ fn accepted(listeners: &[Listener], is_valid: impl Fn(&Listener) -> bool) -> Con
     );
     Condition {
         name: "Accepted",
-        holds: invalid.len() < listeners.len(),
+        is_true: invalid.len() < listeners.len(),
         detail,
     }
 }

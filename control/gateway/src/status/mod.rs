@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use skiff_formats::json::list;
 
 pub use self::{
-    class::of_class,
+    class::for_class,
     gateway::NodeState,
-    route::{of_policy, of_route},
+    route::{for_policy, for_route},
 };
 use crate::{Kind, Meta};
 
@@ -69,7 +69,7 @@ impl Update {
 
 struct Condition {
     name: &'static str,
-    holds: bool,
+    is_true: bool,
     detail: Fault,
 }
 
@@ -78,7 +78,7 @@ impl Condition {
     fn unless(name: &'static str, fault: Option<&Fault>) -> Self {
         Self {
             name,
-            holds: fault.is_none(),
+            is_true: fault.is_none(),
             detail: fault.cloned().unwrap_or(Fault::new(name, "")),
         }
     }
@@ -87,7 +87,7 @@ impl Condition {
     fn with(name: &'static str, detail: Fault) -> Self {
         Self {
             name,
-            holds: true,
+            is_true: true,
             detail,
         }
     }
@@ -112,9 +112,14 @@ fn merge(stored: &Value, conditions: &[Condition], meta: &Meta, now: &str) -> Ve
             .iter()
             .any(|name| known["type"] == *name && is_over(name))
     });
-    for Condition { name, holds, detail } in conditions {
+    for Condition {
+        name,
+        is_true,
+        detail,
+    } in conditions
+    {
         let mut new = json!({
-            "type": name, "status": if *holds { "True" } else { "False" }, "reason": detail.reason,
+            "type": name, "status": if *is_true { "True" } else { "False" }, "reason": detail.reason,
             "message": detail.message, "observedGeneration": meta.generation, "lastTransitionTime": now,
         });
         match merged.iter_mut().find(|known| known["type"] == *name) {

@@ -9,7 +9,7 @@ use super::{Condition, Fault, Update, merge};
 use crate::{CONTROLLER, GROUP, Kind, Meta, objects::Object, policies::Policy, routes::Binding, spec};
 
 /// Returns the update of a route's status. `over_limit` is set if the route's namespace has no room for it.
-pub fn of_route(
+pub fn for_route(
     kind: Kind,
     route: &Object<spec::Route>,
     binding: &Binding,
@@ -39,7 +39,7 @@ pub fn of_route(
 
 /// Returns the update of a policy's status. `gateways` has the keys of the Gateways with a route to one of
 /// the policy's Services.
-pub fn of_policy(
+pub fn for_policy(
     object: &Object<spec::Policy>,
     policy: &Policy,
     gateways: &BTreeSet<&str>,

@@ -137,20 +137,20 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         let ticks = self.isolation.handing_over;
         self.isolation.handing_over += 1;
         let voters = &self.raw.store().members().voters;
-        let mut heirs: Vec<_> = (raft.prs().iter())
+        let mut transferees: Vec<_> = (raft.prs().iter())
             .filter(|(id, _)| **id != self.member && voters.contains(id))
             .map(|(id, progress)| (Reverse(progress.matched), *id))
             .collect();
-        heirs.sort_unstable();
-        let turn = usize::try_from(ticks / TAKEOVER_TICKS).unwrap_or(usize::MAX);
+        transferees.sort_unstable();
+        let position = usize::try_from(ticks / TAKEOVER_TICKS).unwrap_or(usize::MAX);
         if ticks.is_multiple_of(TAKEOVER_TICKS)
-            && let Some((_, heir)) = heirs.get(turn)
+            && let Some((_, transferee)) = transferees.get(position)
         {
-            tracing::info!(heir, "transferring leadership: no follower responds");
+            tracing::info!(transferee, "transferring leadership: no follower responds");
             let mut message = Message::default();
             message.set_msg_type(MessageType::MsgTimeoutNow);
             message.from = self.member;
-            message.to = *heir;
+            message.to = *transferee;
             message.term = raft.term;
             self.outputs.push(Output::Send(message));
         }

@@ -38,7 +38,7 @@ pub(super) enum PackedEvents {
 }
 
 impl PackedEvents {
-    pub fn of(events: &VecDeque<Event>) -> Self {
+    pub fn pack(events: &VecDeque<Event>) -> Self {
         let weight = events.iter().map(super::weight).sum();
         if weight > MAX_PACKED_BYTES {
             return Self::TooLarge;

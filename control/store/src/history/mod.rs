@@ -174,7 +174,7 @@ pub(crate) fn pack<Guard: DerefMut<Target = History>>(lock: impl Fn() -> Guard) 
     for at in 1..count.saturating_sub(1) {
         let untried = lock().blocks.get(at).and_then(Block::untried).cloned();
         if let Some(events) = untried {
-            let packed = PackedEvents::of(&events);
+            let packed = PackedEvents::pack(&events);
             if let Some(block) = lock().blocks.get_mut(at) {
                 block.set_packed(&events, packed);
             }

@@ -53,7 +53,7 @@ pub struct SimDisk(Arc<Mutex<Disk>>);
 
 impl SimDisk {
     /// Creates the disk of a voter in an existing group.
-    pub fn of_voter(voters: &[u64], lies: bool) -> Self {
+    pub fn for_voter(voters: &[u64], lies: bool) -> Self {
         let (base, hard) = founding_state(voters);
         let disk = Self::empty(lies);
         disk.reset(&base, &hard).unwrap();

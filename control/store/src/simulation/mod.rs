@@ -120,7 +120,7 @@ fn after_a_one_way_cut_another_one_leads_soon_and_two_seconds_later_nobody_waits
 
 #[test]
 fn a_log_that_does_not_lead_to_the_snapshot_taken_in_before_a_crash_is_dropped() {
-    let disk = SimDisk::of_voter(&[1, 2, 3], false);
+    let disk = SimDisk::for_voter(&[1, 2, 3], false);
     let entry = |index| Entry {
         index,
         term: 2,
@@ -134,7 +134,7 @@ fn a_log_that_does_not_lead_to_the_snapshot_taken_in_before_a_crash_is_dropped()
         term: 3,
         members: disk.base().unwrap().unwrap().members,
     };
-    let image = Image::of(&State::default(), at.clone());
+    let image = Image::from_state(&State::default(), at.clone());
     disk.replace(&|out| image.write(out)).unwrap();
     Member::new(1, disk.clone()).start(1, &mut Truth::default());
     assert_eq!(disk.base().unwrap(), Some(at));

@@ -224,7 +224,7 @@ proptest! {
             if step == checkpoint_at {
                 let at = skiff_raft::Position { index: 7, term: 3, members: vec![1, 2, 3] };
                 let mut file = Vec::new();
-                Image::of(&state, at.clone()).write(&mut file).expect("to memory");
+                Image::from_state(&state, at.clone()).write(&mut file).expect("to memory");
                 let image = Image::read(&mut file.as_slice()).expect("what was written");
                 let (position, read) = image.into_state(FEW_BLOCK_EVENTS);
                 prop_assert_eq!(position, at);
@@ -249,7 +249,7 @@ proptest! {
             state.apply(txn, &config(100, 10_000), |_| ()).ok();
         }
         let mut file = Vec::new();
-        Image::of(&state, skiff_raft::Position::default()).write(&mut file).expect("to memory");
+        Image::from_state(&state, skiff_raft::Position::default()).write(&mut file).expect("to memory");
         let place = place.index(file.len());
         if cut {
             file.truncate(place);
@@ -300,11 +300,11 @@ proptest! {
                 drop(state);
                 let delivery = if in_rounds { Delivery::InRounds } else { Delivery::AtOnce };
                 let begun = if by_term {
-                    Watch::of_topic(&watched, Name::Term("e".into()), prefixes[prefix], after, delivery)
+                    Watch::on_topic(&watched, Name::Term("e".into()), prefixes[prefix], after, delivery)
                 } else if polls % 16 == 0 {
                     let prefix = Bytes::from_static(prefixes[prefix]);
                     let filter = crate::Filter { name: prefix.clone(), prefix: prefix.clone(), passes: |_| true };
-                    Watch::of_topic(&watched, Name::Filter(filter.into()), &prefix, after, delivery)
+                    Watch::on_topic(&watched, Name::Filter(filter.into()), &prefix, after, delivery)
                 } else {
                     Watch::begin(&watched, prefixes[prefix], after, delivery)
                 };

@@ -180,7 +180,7 @@ async fn many_commits_share_one_fsync() {
     clippy::disallowed_methods,
     reason = "a test needs no supervision of its tasks"
 )]
-async fn of_concurrent_writers_with_one_condition_exactly_one_wins() {
+async fn exactly_one_of_the_concurrent_writers_with_one_condition_wins() {
     let dir = tempfile::tempdir().unwrap();
     let store = soon(Store::open(Config::new(dir.path()))).await.unwrap();
     soon(store.commit(put("/counter", "0"))).await.unwrap();

@@ -59,16 +59,16 @@ pub struct Condition {
 
 impl Status {
     /// Whether a condition is True.
-    pub fn holds(&self, kind: &str) -> bool {
+    pub fn is_true(&self, kind: &str) -> bool {
         let mut conditions = self.conditions.iter().flatten();
         conditions.any(|condition| condition.kind == kind && condition.status == "True")
     }
 
     /// Sets a condition, and keeps its transition time unless its status changes.
-    pub fn set(&mut self, kind: &str, holds: bool, reason: &str, message: &str, now: &Time) {
+    pub fn set(&mut self, kind: &str, is_true: bool, reason: &str, message: &str, now: &Time) {
         let mut new = Condition {
             kind: kind.to_owned(),
-            status: if holds { "True" } else { "False" }.to_owned(),
+            status: if is_true { "True" } else { "False" }.to_owned(),
             reason: reason.to_owned(),
             message: message.to_owned(),
             last_transition_time: Some(now.clone()),

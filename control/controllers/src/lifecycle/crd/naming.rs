@@ -153,7 +153,7 @@ fn plan<'a>(crd: &Definition, others: impl Iterator<Item = &'a Names>, now: &Tim
     }
     match conflict {
         // It stays served under the names that it has.
-        _ if status.holds("Established") => {}
+        _ if status.is_true("Established") => {}
         None => status.set(
             "Established",
             true,

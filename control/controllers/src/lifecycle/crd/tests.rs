@@ -13,7 +13,7 @@ fn definition(plural: &str, kind: &str) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_two_definitions_with_one_kind_one_is_established_whichever_write_fails_and_the_other_follows_it()
+async fn one_of_two_definitions_with_one_kind_is_established_whichever_write_fails_and_the_other_follows_it()
 {
     for writes in 0..12 {
         let mut cluster = Cluster::new();
@@ -25,9 +25,9 @@ async fn of_two_definitions_with_one_kind_one_is_established_whichever_write_fai
         cluster.restart().await;
         cluster.settle(SETTLE).await;
         let status = |name: &str| cluster.api.one::<Definition>("", name).unwrap().status;
-        assert!(status("cats.example.com").holds("Established"));
+        assert!(status("cats.example.com").is_true("Established"));
         let second = status("dogs.example.com");
-        assert!(!second.holds("Established") && second.accepted_names.kind.is_empty());
+        assert!(!second.is_true("Established") && second.accepted_names.kind.is_empty());
         assert_eq!(
             second.conditions.unwrap()[0].message,
             "\"PetList\" is already in use"
@@ -37,7 +37,7 @@ async fn of_two_definitions_with_one_kind_one_is_established_whichever_write_fai
             .api
             .remove::<Definition>("", "cats.example.com", &DeleteOptions::default());
         cluster.settle(SETTLE).await;
-        assert!(status("dogs.example.com").holds("Established"));
+        assert!(status("dogs.example.com").is_true("Established"));
         cluster.stop().await;
     }
 }

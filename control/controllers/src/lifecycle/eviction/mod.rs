@@ -36,7 +36,10 @@ impl machinery::Controller for Controller {
                 .lock()
                 .retain(|key, _| caches.pods.get_key(key).is_some());
             let nodes = caches.nodes.all();
-            nodes.iter().flat_map(|node| of_node(caches, node)).collect()
+            nodes
+                .iter()
+                .flat_map(|node| evictable_pods(caches, node))
+                .collect()
         };
         worker
             .process(&self.queue, 16, all, |key| self.reconcile(key))
@@ -58,7 +61,9 @@ impl Controller {
             if let Some(node) = new
                 && taints(old) != taints(new)
             {
-                of_node(caches, node).into_iter().for_each(|pod| q.add(pod));
+                evictable_pods(caches, node)
+                    .into_iter()
+                    .for_each(|pod| q.add(pod));
             }
         });
         let q = queue.clone();
@@ -119,7 +124,7 @@ impl Controller {
 }
 
 /// Returns the pods that a node's taints may evict.
-fn of_node(caches: &Caches, node: &Node) -> Vec<Arc<Key>> {
+fn evictable_pods(caches: &Caches, node: &Node) -> Vec<Arc<Key>> {
     match taints::taints(node).next() {
         Some(_) => caches.pods.on_node(node.name()),
         None => Vec::new(),

@@ -57,7 +57,7 @@ pub struct DueObject {
 }
 
 impl DueObject {
-    fn of(entry: &Entry) -> Self {
+    fn from_entry(entry: &Entry) -> Self {
         Self {
             uid: entry.uid.clone(),
             namespace: entry.namespace.clone(),
@@ -157,7 +157,7 @@ impl Graph {
     /// Queues the given objects that are in the graph. The others need no decision.
     pub fn enqueue(&self, uids: &[Uid]) {
         for entry in uids.iter().filter_map(|uid| self.entry(uid)) {
-            self.queue.add(DueObject::of(&entry));
+            self.queue.add(DueObject::from_entry(&entry));
         }
     }
 
@@ -221,7 +221,11 @@ impl Graph {
     /// Returns all objects that may need a decision.
     pub fn all(&self) -> Vec<DueObject> {
         let state = self.state.lock();
-        state.entries.values().map(|entry| DueObject::of(entry)).collect()
+        state
+            .entries
+            .values()
+            .map(|entry| DueObject::from_entry(entry))
+            .collect()
     }
 
     /// Watches every kind, including those added later, until the future is dropped.
@@ -290,7 +294,7 @@ impl Graph {
             .entries
             .values()
             .filter(is_owned)
-            .for_each(|entry| self.queue.add(DueObject::of(entry)));
+            .for_each(|entry| self.queue.add(DueObject::from_entry(entry)));
     }
 
     async fn follow(&self, api: &dyn Api, kind: &Arc<ResourceKind>) {
@@ -301,7 +305,7 @@ impl Graph {
                 for event in batch {
                     match event {
                         WatchEvent::Listing => listing += 1,
-                        WatchEvent::Applied(json) => match Meta::of(&json) {
+                        WatchEvent::Applied(json) => match Meta::parse(&json) {
                             Ok(meta) => self.insert(kind, &meta, listing),
                             Err(error) => {
                                 tracing::warn!(kind = kind.kind, %error, "skipping an object without metadata")
@@ -309,7 +313,7 @@ impl Graph {
                         },
                         WatchEvent::Deleted(json) => {
                             // An object without metadata was never inserted, and was logged then.
-                            if let Ok(meta) = Meta::of(&json) {
+                            if let Ok(meta) = Meta::parse(&json) {
                                 self.note_deleted(kind, &meta.uid);
                                 self.remove(&meta.uid, &meta.namespace);
                             }
@@ -390,7 +394,7 @@ impl Graph {
         state.entries.insert(entry.uid.clone(), entry.clone());
         drop(state);
         if needs_decision {
-            self.queue.add(DueObject::of(&entry));
+            self.queue.add(DueObject::from_entry(&entry));
         }
         self.enqueue(&concerned);
     }

@@ -27,7 +27,7 @@ pub fn unreported(finalizers: &[String]) -> Option<&str> {
 
 /// Returns the wait of an object after a reconcile with this outcome.
 pub fn wait_of(graph: &Graph, subgraph: &Subgraph, outcome: &Outcome) -> Option<Wait> {
-    if let Some(wait) = Wait::of_failure("GarbageCollectionFailed", "collect the object", outcome) {
+    if let Some(wait) = Wait::from_failure("GarbageCollectionFailed", "collect the object", outcome) {
         return Some(wait);
     }
     let entry = &subgraph.entry;

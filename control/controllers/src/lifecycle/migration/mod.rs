@@ -53,7 +53,7 @@ async fn reconcile(context: Arc<Context>, migration: Arc<Migration>) -> Outcome 
     }
     if kind.is_custom {
         let migrated = migrate(client, &kind).await;
-        let wait = Wait::of_failure("MigrationFailed", "rewrite the objects", &migrated);
+        let wait = Wait::from_failure("MigrationFailed", "rewrite the objects", &migrated);
         client.note_wait(queue, &migration.key(), &*migration, wait);
         if !migrated? {
             return Ok(Some(RETRY));

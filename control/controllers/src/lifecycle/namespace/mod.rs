@@ -122,14 +122,14 @@ async fn finalize(client: &Client, name: &str, uid: &str) -> Result<(), Error> {
 
 /// Returns what the deletion of a namespace with this content waits for.
 fn wait_of(content: &[Content], failure: Option<&Error>) -> Option<Wait> {
-    let remaining = content.iter().filter_map(|of| Some((of, of.objects.first()?)));
+    let remaining = content.iter().filter_map(|it| Some((it, it.objects.first()?)));
     // The other objects are deleted only after the pods.
-    if let Some((of, object)) = remaining.min_by_key(|(of, _)| !of.is_pods()) {
-        return Some(Wait::for_content(&of.kind, object, failure));
+    if let Some((it, object)) = remaining.min_by_key(|(it, _)| !it.is_pods()) {
+        return Some(Wait::for_content(&it.kind, object, failure));
     }
     let (kind, failure) = content
         .iter()
-        .find_map(|of| Some((&of.kind, of.failure.as_ref()?)))?;
+        .find_map(|it| Some((&it.kind, it.failure.as_ref()?)))?;
     Some(Wait::of_deletion(&format!(
         "a list of {}.{}, which fails: {failure}",
         kind.plural, kind.group

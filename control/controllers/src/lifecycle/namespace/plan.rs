@@ -41,9 +41,9 @@ pub struct Plan {
 /// during a graceful shutdown. Objects that are already terminating are waited for.
 pub fn plan(namespace: &Namespace, content: &[Content], now: Timestamp) -> Plan {
     let pods_left = content.iter().any(|c| c.is_pods() && !c.objects.is_empty());
-    let turn = content.iter().filter(|c| !pods_left || c.is_pods());
+    let due = content.iter().filter(|c| !pods_left || c.is_pods());
     let fresh = |o: &&Arc<Value>| o["metadata"]["deletionTimestamp"].is_null();
-    let delete = turn.flat_map(|c| {
+    let delete = due.flat_map(|c| {
         c.objects
             .iter()
             .filter(fresh)

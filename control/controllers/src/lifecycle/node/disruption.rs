@@ -22,7 +22,7 @@ const SLOW: Duration = Duration::from_secs(100);
 const UNHEALTHY_PERCENT: usize = 55;
 /// A zone with more nodes is large.
 const LARGE: usize = 50;
-/// Counting visits all nodes, so a count is used for this long.
+/// Counting reads all nodes, so a count is used for this long.
 const RECOUNT: Duration = Duration::from_secs(1);
 
 /// Nodes with this label are not counted.
@@ -51,7 +51,7 @@ impl Count {
 
 /// Whether an unhealthy node may have a NoExecute taint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum TaintDecision {
     Taint,
     /// Not now; ask again after this time.
     Wait(Duration),
@@ -122,24 +122,24 @@ impl Limiter {
         self.is_all_unhealthy = is_all_unhealthy;
     }
 
-    /// Decides for an unhealthy node. One that `is_tainted` has had its turn.
-    pub fn admit(&mut self, node: &Node, is_tainted: bool, now: Instant) -> Verdict {
+    /// Decides for an unhealthy node. One that `is_tainted` was admitted before.
+    pub fn admit(&mut self, node: &Node, is_tainted: bool, now: Instant) -> TaintDecision {
         if self.is_all_unhealthy {
-            return Verdict::Wait(NORMAL);
+            return TaintDecision::Wait(NORMAL);
         }
         if is_tainted {
-            return Verdict::Taint;
+            return TaintDecision::Taint;
         }
         let zone = zone(node);
         let Some(interval) = self.counts.get(&zone).copied().unwrap_or_default().interval() else {
-            return Verdict::Wait(NORMAL);
+            return TaintDecision::Wait(NORMAL);
         };
-        let turn = self.tainted_at.get(&zone).map(|at| *at + interval);
-        match turn.max(self.recovered_at.map(|at| at + self.grace)) {
-            Some(turn) if turn > now => Verdict::Wait((turn - now).min(NORMAL)),
+        let allowed_at = self.tainted_at.get(&zone).map(|at| *at + interval);
+        match allowed_at.max(self.recovered_at.map(|at| at + self.grace)) {
+            Some(allowed_at) if allowed_at > now => TaintDecision::Wait((allowed_at - now).min(NORMAL)),
             _ => {
                 self.tainted_at.insert(zone, now);
-                Verdict::Taint
+                TaintDecision::Taint
             }
         }
     }

@@ -22,7 +22,7 @@ use crate::{
     machinery::{self, Client, Key, Object, Outcome, Queue, Severity, Worker, pods},
 };
 use cidr::Allocator;
-use disruption::{Limiter, Verdict};
+use disruption::{Limiter, TaintDecision};
 use plan::{ObservedState, Plan, is_evicting, plan, ready};
 use ranges::PodRange;
 use skiff_objects::{Conditions as _, PodFacts as _};
@@ -54,7 +54,7 @@ struct Liveness {
     /// Whether the node's pods have been queued for marking since it was last ready.
     marked: bool,
     /// The rate limit has let it be tainted since it was last ready; the write may have failed.
-    had_turn: bool,
+    was_admitted: bool,
     /// The time of the last event saying that no podCIDR is free.
     warned_at: Option<Instant>,
 }
@@ -136,7 +136,7 @@ impl Controller {
         let is_silent = silent_for >= self.grace;
         // A node without a Ready condition is new, and has no pods to evict.
         let is_unhealthy = is_silent || ready(&node).is_some_and(|status| status != "True");
-        let verdict = if is_unhealthy {
+        let decision = if is_unhealthy {
             Some(self.limit_eviction(&node))
         } else {
             None
@@ -156,7 +156,7 @@ impl Controller {
             &ObservedState {
                 node: &node,
                 is_silent,
-                may_evict: verdict == Some(Verdict::Taint),
+                may_evict: decision == Some(TaintDecision::Taint),
                 ranges,
             },
             now,
@@ -189,12 +189,12 @@ impl Controller {
         }
         if let Some(liveness) = self.liveness.lock().get_mut(&key.name) {
             liveness.marked = !is_ready;
-            liveness.had_turn = verdict == Some(Verdict::Taint);
+            liveness.was_admitted = decision == Some(TaintDecision::Taint);
         }
         let silent_in = (!is_silent).then(|| self.grace.saturating_sub(silent_for));
-        let recheck_in = verdict.map(|verdict| match verdict {
-            Verdict::Taint => RECHECK,
-            Verdict::Wait(delay) => delay,
+        let recheck_in = decision.map(|decision| match decision {
+            TaintDecision::Taint => RECHECK,
+            TaintDecision::Wait(delay) => delay,
         });
         Ok(silent_in.into_iter().chain(recheck_in).min())
     }
@@ -232,7 +232,7 @@ impl Controller {
             heartbeat: None,
             at: now,
             marked: false,
-            had_turn: false,
+            was_admitted: false,
             warned_at: None,
         });
         if liveness.uid != node.uid() || liveness.lease < lease || liveness.heartbeat < heartbeat {
@@ -245,7 +245,7 @@ impl Controller {
     }
 
     /// Decides whether an unhealthy node may have its NoExecute taint.
-    fn limit_eviction(&self, node: &Node) -> Verdict {
+    fn limit_eviction(&self, node: &Node) -> TaintDecision {
         let mut limiter = self.limiter.lock();
         let mut by_node = self.liveness.lock();
         let now = Instant::now();
@@ -258,12 +258,12 @@ impl Controller {
             limiter.count(nodes.iter().map(|n| (&**n, is_healthy(n))), now);
         }
         let liveness = by_node.get_mut(node.name());
-        let had_turn = liveness.as_ref().is_some_and(|liveness| liveness.had_turn);
-        let verdict = limiter.admit(node, had_turn || is_evicting(node), now);
+        let was_admitted = liveness.as_ref().is_some_and(|liveness| liveness.was_admitted);
+        let decision = limiter.admit(node, was_admitted || is_evicting(node), now);
         if let Some(liveness) = liveness {
-            liveness.had_turn = verdict == Verdict::Taint;
+            liveness.was_admitted = decision == TaintDecision::Taint;
         }
-        verdict
+        decision
     }
 
     /// Returns podCIDRs for a node, or records an event that says why there are none.

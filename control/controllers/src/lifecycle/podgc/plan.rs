@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn of_ended_pods_the_oldest_go_when_there_are_too_many() {
+    fn the_oldest_ended_pods_go_when_there_are_too_many() {
         let mut candidates = Candidates::default();
         for number in (0..MAX_TERMINAL_PODS + 2).rev() {
             candidates.note(None, Some(&pod(number, "n", "Succeeded", false)));

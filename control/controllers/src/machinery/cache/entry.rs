@@ -77,7 +77,7 @@ impl<T: Object> Entry<T> {
 
     fn decode(&self) -> Option<Arc<T>> {
         // The same bytes were decoded when the entry was inserted.
-        decode(&self.json, &Meta::of(&self.json).ok()?).ok()
+        decode(&self.json, &Meta::parse(&self.json).ok()?).ok()
     }
 }
 

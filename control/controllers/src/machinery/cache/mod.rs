@@ -324,7 +324,7 @@ impl<T: Object> Cache<T> {
 
     /// Like [`Self::written`], for compact JSON.
     pub fn written_json(&self, json: Bytes) -> Result<Arc<T>, serde_json::Error> {
-        let meta = Meta::of(&json)?;
+        let meta = Meta::parse(&json)?;
         let key = Key::new(&*meta.namespace, &*meta.name);
         let revision = meta.revision();
         let watched = {
@@ -365,7 +365,7 @@ impl<T: Object> Cache<T> {
     }
 
     fn try_apply(&self, json: Bytes) -> Result<(), serde_json::Error> {
-        let meta = Meta::of(&json)?;
+        let meta = Meta::parse(&json)?;
         let key = Key::new(&*meta.namespace, &*meta.name);
         let revision = meta.revision();
         let (old, object) = {
@@ -400,7 +400,7 @@ impl<T: Object> Cache<T> {
 
     fn removed(&self, json: &Bytes) {
         // An object without metadata was never inserted, and was reported then.
-        let Ok(meta) = Meta::of(json) else { return };
+        let Ok(meta) = Meta::parse(json) else { return };
         let revision = meta.revision();
         {
             let mut state = self.state.write();

@@ -50,7 +50,7 @@ impl Wait {
         }
     }
 
-    /// Marks a wait that patience will not end, so that its first Event is already a Warning.
+    /// Marks a wait that will not end by itself, so that its first Event is already a Warning.
     pub fn urgent(self) -> Self {
         Self {
             is_urgent: true,
@@ -68,7 +68,7 @@ impl Wait {
 
     /// A step, which `step` names after "Cannot", is retried for as long as it fails. A conflict only means
     /// that another writer came first.
-    pub fn of_failure<T>(reason: &'static str, step: &str, result: &Result<T, Error>) -> Option<Self> {
+    pub fn from_failure<T>(reason: &'static str, step: &str, result: &Result<T, Error>) -> Option<Self> {
         let error = result.as_ref().err().filter(|error| !error.is_conflict())?;
         Some(Self::new(
             reason,
@@ -136,7 +136,7 @@ struct Progress {
     reported: Option<(Severity, Instant)>,
 }
 
-/// What a reconcile must do about its wait.
+/// The Event and the timer that a wait needs now.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Step {
     report: Option<Severity>,

@@ -80,7 +80,7 @@ pub struct Backends {
 }
 
 /// Returns the backends of `service`. `zone` returns the zone of a node.
-pub fn of(service: &Service, pods: &[Arc<Pod>], zone: &dyn Fn(&str) -> Option<String>) -> Backends {
+pub fn for_service(service: &Service, pods: &[Arc<Pod>], zone: &dyn Fn(&str) -> Option<String>) -> Backends {
     let spec = service.spec.clone().unwrap_or_default();
     let publish_all = spec.publish_not_ready_addresses == Some(true);
     let service_ports = spec.ports.as_deref().unwrap_or_default();

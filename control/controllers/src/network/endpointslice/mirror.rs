@@ -84,7 +84,7 @@ impl Controller {
         }
         let pods = pods_of(caches, &service);
         self.queue.pace(&key, pods.len());
-        let backends = backends::of(&service, &pods, &|_| None).listed;
+        let backends = backends::for_service(&service, &pods, &|_| None).listed;
         let trigger = self.triggers.next(&service, &pods);
         let Some(mut new) = plan(&service, &backends, existing.as_deref()) else {
             return Ok(None);
@@ -220,7 +220,12 @@ mod tests {
         };
         for (count, mark) in [(MAX_ADDRESSES, None), (MAX_ADDRESSES + 1, Some("truncated"))] {
             let pods = Vec::from_iter((0..count).map(pod));
-            let endpoints = plan(&service, &backends::of(&service, &pods, &|_| None).listed, None).unwrap();
+            let endpoints = plan(
+                &service,
+                &backends::for_service(&service, &pods, &|_| None).listed,
+                None,
+            )
+            .unwrap();
             assert_eq!(
                 endpoints.annotations().get(OVER_CAPACITY).map(String::as_str),
                 mark

@@ -83,7 +83,7 @@ impl Controller {
         };
         let pods = pods_of(caches, &service);
         self.queue.pace(&key, pods.len());
-        let mut backends = backends::of(&service, &pods, &zone);
+        let mut backends = backends::for_service(&service, &pods, &zone);
         if zones::is_wanted(&service) {
             zones::assign(&caches.nodes.all(), &mut backends.listed);
         }
@@ -100,7 +100,7 @@ impl Controller {
             annotate(&mut slice.metadata, trigger);
         }
         let applied = apply_plan(&self.client, &plan).await;
-        let mut wait = Wait::of_failure(
+        let mut wait = Wait::from_failure(
             "FailedToUpdateEndpointSlices",
             "write the EndpointSlices",
             &applied,

@@ -95,7 +95,7 @@ pub fn arrange(
 ) -> Plan {
     let mut plan = Plan::default();
     let mut slices: BTreeMap<Group, Vec<Arc<EndpointSlice>>> = BTreeMap::new();
-    let manager = |of: &ObjectMeta| of.labels.as_ref()?.get(MANAGED_BY).cloned();
+    let manager = |metadata: &ObjectMeta| metadata.labels.as_ref()?.get(MANAGED_BY).cloned();
     let mut ours = existing;
     ours.retain(|s| manager(&s.metadata) == manager(common));
     ours.sort_by_key(|s| s.key());

@@ -40,7 +40,7 @@ fn planned(service: Value, pods: Vec<Value>, existing: Vec<EndpointSlice>) -> su
         .into_iter()
         .map(|p| Arc::new(serde_json::from_value(p).unwrap()))
         .collect();
-    let backends = backends::of(&service, &pods, &|_| Some("zone-1".to_owned())).listed;
+    let backends = backends::for_service(&service, &pods, &|_| Some("zone-1".to_owned())).listed;
     plan(&service, &backends, existing.into_iter().map(Arc::new).collect())
 }
 

@@ -1,4 +1,4 @@
-//! Writes the statuses of Gateway API objects, each update once. Namespaces take turns.
+//! Writes the statuses of Gateway API objects, each update once. Namespaces are served round robin.
 
 use std::{collections::HashMap, fmt, sync::Arc};
 

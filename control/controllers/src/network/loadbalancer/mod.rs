@@ -49,7 +49,7 @@ use crate::{
     machinery::{self, Client, Key, Object, Outcome, Queue, Severity, Wait, Worker},
 };
 pub use pool::{Network, Pool, PoolError, Refusal, address as pool_address};
-use sharing::Tenure;
+use sharing::Allocation;
 use skiff_objects::{Conditions as _, NodeFacts as _, ServiceFacts as _};
 use status::{has_condition, set_conditions, set_ingress};
 
@@ -65,7 +65,7 @@ pub struct Controller {
 /// The allocations that running reconciles have made, and which the cache may not show yet.
 #[derive(Default)]
 struct Choices {
-    addresses: BTreeMap<Key, Tenure>,
+    addresses: BTreeMap<Key, Allocation>,
     /// The Services that may have been refused an address or a port because of `addresses`. They try again if
     /// one of those is not written.
     refused: BTreeSet<Key>,
@@ -129,8 +129,8 @@ impl Controller {
                 .into_iter()
                 .flatten()
                 .any(|s| sharing::key(s).is_some());
-            let has_new_terms = shares && old.map(terms) != new.map(terms);
-            if !has_pool || !(is_freed || has_new_terms) {
+            let has_new_inputs = shares && old.map(sharing_inputs) != new.map(sharing_inputs);
+            if !has_pool || !(is_freed || has_new_inputs) {
                 return;
             }
             keys.lock().iter().for_each(|key| q.add(key.clone()));
@@ -211,7 +211,7 @@ impl Controller {
                     let choice = self.choose(pool, &service);
                     findings = status::findings(&service, &choice, false, &now);
                     // MetalLB keeps an address of its own pool, and rewrites the other fields of the entry.
-                    let address = choice.ok().map(|tenure| tenure.address);
+                    let address = choice.ok().map(|allocation| allocation.address);
                     if address != pool::address(&service) {
                         let entries = address.iter().map(|address| status::ingress(address.to_string()));
                         set_ingress(&mut status, entries.collect());
@@ -226,7 +226,7 @@ impl Controller {
                 };
                 let is_unreachable = choice
                     .as_ref()
-                    .is_ok_and(|tenure| missing::is_unreachable(tenure.address, &nodes));
+                    .is_ok_and(|allocation| missing::is_unreachable(allocation.address, &nodes));
                 findings = status::findings(&service, &choice, is_unreachable, &now);
                 set_ingress(&mut status, choice.iter().map(status::pool_ingress).collect());
             }
@@ -283,22 +283,22 @@ impl Controller {
     }
 
     /// Chooses an address that fits with those that other Services have or are being given.
-    fn choose(&self, pool: &Pool, service: &Arc<Service>) -> Result<Tenure, Refusal> {
+    fn choose(&self, pool: &Pool, service: &Arc<Service>) -> Result<Allocation, Refusal> {
         // A write enters the cache before its choice ends, so under this lock each address is in the cache or
         // in `choices`.
         let mut choices = self.choices.lock();
         let all = self.client.caches.services.all();
         let now = self.client.time().0;
         let choice = pool.choose_beside(service, &all, &choices.addresses, now);
-        let may_be_in_the_way = |other: &Tenure| match &choice {
+        let may_be_in_the_way = |other: &Allocation| match &choice {
             Ok(own) => own.address == other.address && own.refused_ports().any(|port| other.holds(&port)),
             Err(_) => true,
         };
         if choices.addresses.values().any(may_be_in_the_way) {
             choices.refused.insert(service.key());
         }
-        if let Ok(tenure) = &choice {
-            choices.addresses.insert(service.key(), tenure.clone());
+        if let Ok(allocation) = &choice {
+            choices.addresses.insert(service.key(), allocation.clone());
         }
         choice
     }
@@ -310,8 +310,8 @@ impl Controller {
             return;
         };
         let service = self.client.caches.services.get_key(key);
-        let written = service.and_then(|service| Tenure::of(&service, chosen.since));
-        let is_written = |written: Tenure| {
+        let written = service.and_then(|service| Allocation::from_status(&service, chosen.since));
+        let is_written = |written: Allocation| {
             written.address == chosen.address
                 && written.ports.unwrap_or_default() == chosen.ports.unwrap_or_default()
         };
@@ -326,9 +326,9 @@ impl Controller {
 }
 
 /// Everything about a Service that decides who may share its address, and with which ports.
-fn terms(service: &Arc<Service>) -> impl PartialEq + '_ {
-    let tenure = Tenure::of(service, jiff::Timestamp::UNIX_EPOCH);
-    let held = tenure.map(|tenure| (tenure.address, tenure.is_guest, tenure.ports));
+fn sharing_inputs(service: &Arc<Service>) -> impl PartialEq + '_ {
+    let allocation = Allocation::from_status(service, jiff::Timestamp::UNIX_EPOCH);
+    let held = allocation.map(|allocation| (allocation.address, allocation.is_guest, allocation.ports));
     (&service.spec, service.annotations(), held)
 }
 

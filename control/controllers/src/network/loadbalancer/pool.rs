@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service};
 
 use super::{
     is_ours,
-    sharing::{self, Conflict, Tenure},
+    sharing::{self, Allocation, Conflict},
 };
 use crate::machinery::{Key, Object};
 
@@ -161,8 +161,8 @@ impl Pool {
     /// within its namespace, else the lowest free one. `services` lists all Services.
     pub fn choose(&self, service: &Service, services: &[Arc<Service>]) -> Result<Ipv4Addr, Refusal> {
         let service = Arc::new(service.clone());
-        let tenure = self.choose_beside(&service, services, &BTreeMap::new(), Timestamp::now());
-        tenure.map(|tenure| tenure.address)
+        let allocation = self.choose_beside(&service, services, &BTreeMap::new(), Timestamp::now());
+        allocation.map(|allocation| allocation.address)
     }
 
     /// Like [`Self::choose`], but also respects the addresses that are about to be written for other
@@ -171,15 +171,15 @@ impl Pool {
         &self,
         service: &Arc<Service>,
         services: &[Arc<Service>],
-        chosen: &BTreeMap<Key, Tenure>,
+        chosen: &BTreeMap<Key, Allocation>,
         now: Timestamp,
-    ) -> Result<Tenure, Refusal> {
+    ) -> Result<Allocation, Refusal> {
         // In a kind cluster, the addresses of all controllers are in one network.
         let written = services
             .iter()
             .filter(|other| is_ours(other) || self.network.is_some());
-        let written = Vec::from_iter(written.filter_map(|other| Tenure::of(other, now)));
-        let mut taken: BTreeMap<Ipv4Addr, Vec<&Tenure>> = BTreeMap::new();
+        let written = Vec::from_iter(written.filter_map(|other| Allocation::from_status(other, now)));
+        let mut taken: BTreeMap<Ipv4Addr, Vec<&Allocation>> = BTreeMap::new();
         for other in written.iter().chain(chosen.values()) {
             if (other.service.namespace(), other.service.name()) != (service.namespace(), service.name()) {
                 taken.entry(other.address).or_default().push(other);
@@ -188,7 +188,7 @@ impl Pool {
         for holders in taken.values_mut() {
             holders.sort_by_key(|holder| holder.seniority());
         }
-        let current = Tenure::of(service, now);
+        let current = Allocation::from_status(service, now);
         let take = |address: Ipv4Addr| {
             let holders = taken.get(&address).map_or(&[][..], Vec::as_slice);
             let outcome = match current.clone().filter(|current| current.address == address) {

@@ -48,9 +48,9 @@ impl fmt::Display for Port {
     }
 }
 
-/// A Service's hold on an address. All of it is stored in the status, which a tenant cannot write.
+/// A Service's address and its ports there. All of it is stored in the status, which a tenant cannot write.
 #[derive(Clone, Debug)]
-pub(super) struct Tenure {
+pub(super) struct Allocation {
     pub service: Arc<Service>,
     pub address: Ipv4Addr,
     /// The time at which the Service got the address.
@@ -62,9 +62,9 @@ pub(super) struct Tenure {
     pub ports: Option<BTreeSet<Port>>,
 }
 
-impl Tenure {
-    /// Reads the tenure from a Service's status. Without the condition [`FROM_POOL`], it counts from `now`.
-    pub fn of(service: &Arc<Service>, now: Timestamp) -> Option<Self> {
+impl Allocation {
+    /// Reads the allocation from a Service's status. Without the condition [`FROM_POOL`], it counts from `now`.
+    pub fn from_status(service: &Arc<Service>, now: Timestamp) -> Option<Self> {
         let condition = stored(service, FROM_POOL, "True");
         let granted = |statuses: &Vec<PortStatus>| {
             let granted = statuses.iter().filter(|status| status.error.is_none());
@@ -83,7 +83,7 @@ impl Tenure {
         })
     }
 
-    /// Orders the tenures of an address, the owner's first.
+    /// Orders the allocations of an address, the owner's first.
     pub fn seniority(&self) -> (bool, Timestamp, &str, &str) {
         let service = &self.service;
         (self.is_guest, self.since, service.namespace(), service.name())
@@ -146,23 +146,23 @@ pub(super) fn key(service: &Service) -> Option<&str> {
     (!key.is_empty() && !annotations.contains_key(SERVICE_ANNOTATION)).then_some(key.as_str())
 }
 
-/// Updates the tenure of a Service beside the `others` on its address, which are sorted by seniority. The
+/// Updates the allocation of a Service beside the `others` on its address, which are sorted by seniority. The
 /// Service gets those ports of its spec that no other holds.
-pub(super) fn renew(tenure: Tenure, others: &[&Tenure]) -> Result<Tenure, Conflict> {
-    let service = &tenure.service;
+pub(super) fn renew(allocation: Allocation, others: &[&Allocation]) -> Result<Allocation, Conflict> {
+    let service = &allocation.service;
     let owner = others
         .first()
-        .filter(|first| first.seniority() < tenure.seniority());
+        .filter(|first| first.seniority() < allocation.seniority());
     if let Some(owner) = owner {
         admit(&owner.service, service)?;
     }
-    let is_free = |port: &Port| !others.iter().any(|other| other.keeps_from(&tenure, port));
-    Ok(Tenure {
+    let is_free = |port: &Port| !others.iter().any(|other| other.keeps_from(&allocation, port));
+    Ok(Allocation {
         // While the owner is still marked as a guest, the Services of its namespace must not pass it.
         is_guest: owner
             .is_some_and(|owner| owner.is_guest || owner.service.namespace() != service.namespace()),
         ports: Some(ports(service).filter(is_free).collect()),
-        ..tenure
+        ..allocation
     })
 }
 
@@ -171,23 +171,23 @@ pub(super) fn renew(tenure: Tenure, others: &[&Tenure]) -> Result<Tenure, Confli
 pub(super) fn join(
     service: &Arc<Service>,
     address: Ipv4Addr,
-    others: &[&Tenure],
+    others: &[&Allocation],
     now: Timestamp,
-) -> Result<Tenure, Conflict> {
+) -> Result<Allocation, Conflict> {
     // Times are stored in whole seconds, and a newcomer must rank after all holders.
-    let after = |other: &&Tenure| other.since.checked_add(SignedDuration::from_secs(1)).ok();
-    let newcomer = Tenure {
+    let after = |other: &&Allocation| other.since.checked_add(SignedDuration::from_secs(1)).ok();
+    let newcomer = Allocation {
         service: Arc::clone(service),
         address,
         since: others.iter().filter_map(after).fold(now, Timestamp::max),
         is_guest: true,
         ports: Some(BTreeSet::new()),
     };
-    let tenure = renew(newcomer, others)?;
-    let refused = tenure.refused_ports().next();
+    let allocation = renew(newcomer, others)?;
+    let refused = allocation.refused_ports().next();
     match refused {
         Some(port) => Err(Conflict::Port(port)),
-        None => Ok(tenure),
+        None => Ok(allocation),
     }
 }
 
@@ -241,7 +241,7 @@ mod tests {
 
     /// Builds a Service with the key `k` and one port, in the namespace `a`. `changes` replaces the values at
     /// JSON pointers.
-    fn tenure(port: i32, changes: &[(&str, Value)]) -> Tenure {
+    fn allocation(port: i32, changes: &[(&str, Value)]) -> Allocation {
         let mut service = json!({
             "metadata": {"namespace": "a", "annotations": {KEYS[1]: "k"}},
             "spec": {"externalTrafficPolicy": "Cluster", "selector": {"app": "x"}, "ports": [{"port": port, "protocol": "TCP"}]},
@@ -249,7 +249,7 @@ mod tests {
         for (pointer, value) in changes {
             *service.pointer_mut(pointer).unwrap() = value.clone();
         }
-        Tenure {
+        Allocation {
             service: Arc::new(serde_json::from_value(service).unwrap()),
             address: Ipv4Addr::LOCALHOST,
             since: Timestamp::UNIX_EPOCH,
@@ -313,8 +313,8 @@ mod tests {
             ),
             (vec![local(), consent("b")], vec![local(), foreign()], endpoints()),
         ] {
-            let first = tenure(1, &owner);
-            let second = tenure(2, &joiner);
+            let first = allocation(1, &owner);
+            let second = allocation(2, &joiner);
             let result = join(&second.service, first.address, &[&first], first.since);
             assert_eq!(result.map(drop), expected, "{owner:?} {joiner:?}");
         }
@@ -322,10 +322,10 @@ mod tests {
 
     #[test]
     fn seniority_decides_over_a_port_only_between_statuses_that_list_no_ports() {
-        let listing = |ports: Option<&[i32]>, second| Tenure {
+        let listing = |ports: Option<&[i32]>, second| Allocation {
             ports: ports.map(|ports| ports.iter().copied().map(tcp).collect()),
             since: Timestamp::from_second(second).unwrap(),
-            ..tenure(1, &[])
+            ..allocation(1, &[])
         };
         for (senior, junior, winners) in [
             (None, None, [true, false]),
@@ -337,7 +337,7 @@ mod tests {
         ] {
             let senior = listing(senior, 0);
             let junior = listing(junior, 1);
-            let gets_port = |one: &Tenure, other| renew(one.clone(), &[other]).unwrap().holds(&tcp(1));
+            let gets_port = |one: &Allocation, other| renew(one.clone(), &[other]).unwrap().holds(&tcp(1));
             let seen = [gets_port(&senior, &junior), gets_port(&junior, &senior)];
             assert_eq!(seen, winners, "{:?} {:?}", senior.ports, junior.ports);
         }

@@ -12,7 +12,7 @@ use skiff_protocol::names::load_balancer::{FROM_POOL, PORTS_REFUSED, UNREACHABLE
 
 use super::{
     Refusal,
-    sharing::{GUEST_REASON, Tenure},
+    sharing::{Allocation, GUEST_REASON},
 };
 use crate::machinery::Severity;
 
@@ -121,10 +121,10 @@ pub(super) fn managed_elsewhere(service: &Service, now: &Time) -> Finding {
     }
 }
 
-/// Describes an allocation from the pool. The transition time of [`FROM_POOL`] is the start of the tenure.
+/// Describes an allocation from the pool. The transition time of [`FROM_POOL`] is the start of the allocation.
 pub(super) fn findings(
     service: &Service,
-    choice: &Result<Tenure, Refusal>,
+    choice: &Result<Allocation, Refusal>,
     is_unreachable: bool,
     now: &Time,
 ) -> Vec<Finding> {
@@ -136,21 +136,21 @@ pub(super) fn findings(
         event_reason,
     };
     let fault = |kind, reason, message| warning(reason, condition(kind, "True", reason, message));
-    let tenure = match choice {
-        Ok(tenure) => tenure,
+    let allocation = match choice {
+        Ok(allocation) => allocation,
         Err(refusal) => {
             let refused = condition(FROM_POOL, "False", refusal.reason(), refusal.to_string());
             return vec![warning("AddressNotAllocated", refused)];
         }
     };
-    let address = tenure.address;
-    let reason = if tenure.is_guest {
+    let address = allocation.address;
+    let reason = if allocation.is_guest {
         GUEST_REASON
     } else {
         "Allocated"
     };
     let allocated = Condition {
-        last_transition_time: Time(tenure.since),
+        last_transition_time: Time(allocation.since),
         ..condition(FROM_POOL, "True", reason, assigned_message(address))
     };
     let mut findings = vec![Finding {
@@ -158,7 +158,7 @@ pub(super) fn findings(
         event_reason: "AddressAllocated",
         condition: allocated,
     }];
-    let mut refused = tenure.refused_ports();
+    let mut refused = allocation.refused_ports();
     if let Some(first) = refused.next() {
         let more = match refused.count() {
             0 => String::new(),
@@ -195,11 +195,11 @@ pub(super) fn ingress(ip: String) -> LoadBalancerIngress {
 }
 
 /// Returns the entry for an address of the pool, which records the ports that the Service holds.
-pub(super) fn pool_ingress(tenure: &Tenure) -> LoadBalancerIngress {
-    let ports = tenure.port_statuses();
+pub(super) fn pool_ingress(allocation: &Allocation) -> LoadBalancerIngress {
+    let ports = allocation.port_statuses();
     LoadBalancerIngress {
         ports: (!ports.is_empty()).then_some(ports),
-        ..ingress(tenure.address.to_string())
+        ..ingress(allocation.address.to_string())
     }
 }
 

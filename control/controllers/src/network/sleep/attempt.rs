@@ -93,7 +93,7 @@ impl Attempt<'_> {
             .services
             .get_key(&self.service.key())
             .ok_or(AttemptFailure::Changed)?;
-        Group::of(self.client, current).map_err(AttemptFailure::Blocked)
+        Group::collect(self.client, current).map_err(AttemptFailure::Blocked)
     }
 
     async fn confirm_idle(&self, group: &Group, withdrawal: Option<&str>) -> Result<(), AttemptFailure> {

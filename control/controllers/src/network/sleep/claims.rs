@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// Returns the names of a pod's claims, without ephemeral ones.
-pub fn of(pod: &Pod) -> impl Iterator<Item = &String> {
+pub fn names(pod: &Pod) -> impl Iterator<Item = &String> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes.filter_map(|volume| Some(&volume.persistent_volume_claim.as_ref()?.claim_name))
 }

@@ -77,7 +77,7 @@ pub struct Group {
 
 impl Group {
     /// Collects the group of a Service.
-    pub fn of(client: &Client, first: Arc<Service>) -> Result<Self, Blocker> {
+    pub fn collect(client: &Client, first: Arc<Service>) -> Result<Self, Blocker> {
         let mut group = Self::default();
         let mut pending = vec![first];
         while let Some(service) = pending.pop() {
@@ -152,7 +152,7 @@ impl Group {
                 && own
                     .iter()
                     .chain([pod])
-                    .any(|pod| claims::of(pod).next().is_some())
+                    .any(|pod| claims::names(pod).next().is_some())
             {
                 return Err(Blocker::Operated(reference));
             }
@@ -161,7 +161,7 @@ impl Group {
             record.pods.push(PodSample::of(&serde_json::json!(pod)));
         }
         all.iter().try_for_each(|pod| check(client, pod))?;
-        record.claims = all.iter().flat_map(|pod| claims::of(pod)).cloned().collect();
+        record.claims = all.iter().flat_map(|pod| claims::names(pod)).cloned().collect();
         let labels: BTreeSet<_> = all.iter().map(|pod| pod.labels()).collect();
         let related = labels
             .into_iter()
@@ -181,7 +181,7 @@ impl Group {
 }
 
 fn check(client: &Client, pod: &Pod) -> Result<(), Blocker> {
-    for claim in claims::of(pod) {
+    for claim in claims::names(pod) {
         if claims::is_owned_by(&client.caches, claim, pod) {
             return Err(Blocker::OwnedClaim(claim.clone()));
         }

@@ -20,7 +20,7 @@ const MAX_DEPENDENTS: usize = 1024;
 
 /// Returns whether a user has scaled all built-in workloads of a Service to zero, or `None` if it has none.
 pub fn are_stopped(caches: &Caches, service: &Service) -> Option<bool> {
-    fn of<T: Scalable>(caches: &Caches, service: &Service) -> Option<bool> {
+    fn are_stopped_in<T: Scalable>(caches: &Caches, service: &Service) -> Option<bool> {
         let all = T::cache(caches).in_namespace(service.namespace());
         let selected = all.iter().filter(|one| {
             one.pod_labels()
@@ -31,12 +31,12 @@ pub fn are_stopped(caches: &Caches, service: &Service) -> Option<bool> {
             .min()
     }
     let kinds = [
-        of::<Deployment>,
-        of::<StatefulSet>,
-        of::<ReplicaSet>,
-        of::<ReplicationController>,
+        are_stopped_in::<Deployment>,
+        are_stopped_in::<StatefulSet>,
+        are_stopped_in::<ReplicaSet>,
+        are_stopped_in::<ReplicationController>,
     ];
-    kinds.iter().filter_map(|of| of(caches, service)).min()
+    kinds.iter().filter_map(|check| check(caches, service)).min()
 }
 
 /// Returns a pod's topmost owner with a `scale` subresource. That owner would undo a change to any lower one.

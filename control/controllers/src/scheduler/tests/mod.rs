@@ -1,8 +1,8 @@
 mod affinity;
 mod csi;
+mod fairness;
 mod preemption;
 mod resources;
-mod turns;
 mod volumes;
 
 use std::{collections::BTreeMap, time::Duration};

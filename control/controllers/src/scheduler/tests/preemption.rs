@@ -206,29 +206,29 @@ async fn ports_anti_affinity_and_spread_pick_their_own_victim() {
     let repel = |app: &str| json!({"affinity": {"podAntiAffinity": term(app)}});
     let spread = json!({"topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "kubernetes.io/hostname",
         "whenUnsatisfiable": "DoNotSchedule",
-        "labelSelector": {"matchExpressions": [{"key": "app", "operator": "In", "values": ["web", "rival"]}]}}]});
+        "labelSelector": {"matchExpressions": [{"key": "app", "operator": "In", "values": ["web", "conflicting"]}]}}]});
     let cases = [
         (port.clone(), port),
-        (json!({}), repel("rival")),
+        (json!({}), repel("conflicting")),
         (repel("web"), json!({})),
         (json!({}), spread),
     ];
-    for (of_rival, mut of_urgent) in cases {
+    for (of_conflicting, mut of_urgent) in cases {
         let cluster = cluster(&[("n1", "8"), ("n2", "0")]).await;
-        let mut rival = running("rival", "n1", "1", 2);
-        rival["spec"]
+        let mut conflicting = running("conflicting", "n1", "1", 2);
+        conflicting["spec"]
             .as_object_mut()
             .unwrap()
-            .extend(of_rival.as_object().unwrap().clone());
+            .extend(of_conflicting.as_object().unwrap().clone());
         of_urgent["priority"] = json!(9);
         let mut urgent = pod("urgent", "1", of_urgent);
         urgent["spec"]["overhead"] = json!({"cpu": "1"});
         create(
             &cluster,
-            [rival, running("bystander", "n1", "1", 1), urgent.clone()],
+            [conflicting, running("bystander", "n1", "1", 1), urgent.clone()],
         )
         .await;
-        assert_eq!(victims(&cluster), ["rival"], "{urgent}");
+        assert_eq!(victims(&cluster), ["conflicting"], "{urgent}");
     }
 }
 

@@ -37,7 +37,7 @@ pub enum Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    pub fn of(spec: &'a MetricSpec) -> Result<Self, AutoscaleError> {
+    pub fn from_spec(spec: &'a MetricSpec) -> Result<Self, AutoscaleError> {
         let source = match spec.type_.as_str() {
             "Resource" => spec.resource.as_ref().map(|source| Self::Resource {
                 name: &source.name,
@@ -156,7 +156,7 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     async fn read(&self, spec: &MetricSpec) -> Result<Reading, AutoscaleError> {
-        match Source::of(spec)? {
+        match Source::from_spec(spec)? {
             Source::Resource { name, container, .. } => {
                 let pods = self.get(RESOURCE_GROUP, &["pods"], self.selector, "").await?;
                 let samples = list(&pods, "items")

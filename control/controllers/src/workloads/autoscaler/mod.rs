@@ -223,11 +223,11 @@ impl Controller {
             .labelled(autoscaler.namespace(), |labels| {
                 selector.matches_with(|key| labels.get(key).map(String::as_str))
             });
-        let rivals = self.rivals(autoscaler, &pods);
-        if !rivals.is_empty() {
+        let conflicts = self.conflicting_autoscalers(autoscaler, &pods);
+        if !conflicts.is_empty() {
             let message = format!(
                 "the pods that match {selector} also belong to the targets of other autoscalers: {}",
-                rivals.join(", ")
+                conflicts.join(", ")
             );
             return Err(Failure::new("AmbiguousSelector", message));
         }
@@ -236,7 +236,11 @@ impl Controller {
     }
 
     /// The names of the other autoscalers whose targets select any of these pods.
-    fn rivals(&self, autoscaler: &HorizontalPodAutoscaler, pods: &[Arc<Pod>]) -> Vec<String> {
+    fn conflicting_autoscalers(
+        &self,
+        autoscaler: &HorizontalPodAutoscaler,
+        pods: &[Arc<Pod>],
+    ) -> Vec<String> {
         let selects = |selector: &LabelSelector| {
             pods.iter()
                 .any(|pod| selector.matches_with(|key| pod.labels().get(key).map(String::as_str)))

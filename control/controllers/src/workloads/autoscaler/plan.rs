@@ -147,7 +147,7 @@ fn recommend(
     let mut highest = None::<(i32, String)>;
     let mut failures = Vec::new();
     for (spec, reading) in calculator.spec.metrics.iter().flatten().zip(readings) {
-        let proposed = Source::of(spec).and_then(|source| {
+        let proposed = Source::from_spec(spec).and_then(|source| {
             let proposal = reading.and_then(|reading| calculator.propose(source, &reading));
             Ok((source, proposal.map_err(|error| source.explain(error))?))
         });
@@ -165,7 +165,7 @@ fn recommend(
             Err(error) => {
                 let reason = status::failure_reason(&spec.type_);
                 report.warn(reason, error.to_string());
-                let label = Source::of(spec).map(Source::label).unwrap_or_default();
+                let label = Source::from_spec(spec).map(Source::label).unwrap_or_default();
                 failures.push((reason, label, error));
                 MetricStatus::default()
             }

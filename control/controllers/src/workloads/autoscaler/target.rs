@@ -25,7 +25,7 @@ pub struct Scale {
 }
 
 impl Scale {
-    fn of(scale: &Value) -> Self {
+    fn from_json(scale: &Value) -> Self {
         let count = |path| i32::try_from(int(scale, path).unwrap_or(0).max(0)).unwrap_or(i32::MAX);
         Self {
             desired: count("spec.replicas"),
@@ -59,7 +59,7 @@ impl<'a> Target<'a> {
             namespace: autoscaler.namespace(),
             name: &reference.name,
         };
-        let scale = Scale::of(&target.get(client).await?);
+        let scale = Scale::from_json(&target.get(client).await?);
         Ok((target, scale))
     }
 
@@ -82,7 +82,7 @@ impl<'a> Target<'a> {
         let mut attempts = 0;
         loop {
             let mut scale = self.get(client).await?;
-            if Scale::of(&scale).desired != observed.desired {
+            if Scale::from_json(&scale).desired != observed.desired {
                 return Err(AutoscaleError::ReplicasChanged);
             }
             skiff_resources::value::set(&mut scale, "spec.replicas", replicas);

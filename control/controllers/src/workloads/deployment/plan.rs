@@ -165,7 +165,7 @@ impl Planner<'_> {
     fn sync_revision(&mut self, if_missing: IfMissing) {
         let newest = self.newest;
         let others = self.work.iter().enumerate().filter(|(i, _)| Some(*i) != newest);
-        let next = others.map(|(_, w)| revision::of(&w.new)).max().unwrap_or(0) + 1;
+        let next = others.map(|(_, w)| revision::number(&w.new)).max().unwrap_or(0) + 1;
         let progress = match newest {
             Some(index) => {
                 let work = &mut self.work[index];
@@ -355,7 +355,7 @@ impl Planner<'_> {
             .filter(|(i, w)| Some(*i) != self.newest && !w.new.is_terminating());
         let mut old: Vec<&Work> = old.map(|(_, w)| w).collect();
         let excess = old.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
-        old.sort_by_key(|&w| Reverse((revision::of(&w.new), revision::age(&w.new))));
+        old.sort_by_key(|&w| Reverse((revision::number(&w.new), revision::age(&w.new))));
         let settled = |set: &ReplicaSet| {
             let status = set.status.clone().unwrap_or_default();
             status.replicas == 0

@@ -97,7 +97,7 @@ fn events(cluster: &Cluster, reason: &str) -> Vec<String> {
 
 fn sizes(cluster: &Cluster) -> Vec<(String, i32)> {
     let mut sets = cluster.api.all::<ReplicaSet>();
-    sets.sort_by_key(revision::of);
+    sets.sort_by_key(revision::number);
     let text = |s: &ReplicaSet| s.annotations()[revision::REVISION].clone();
     sets.iter().map(|s| (text(s), rollout::size(s))).collect()
 }
@@ -195,7 +195,7 @@ async fn a_new_template_rolls_within_bounds_and_an_old_one_rolls_back() {
         .api
         .all::<ReplicaSet>()
         .into_iter()
-        .find(|s| revision::of(s) == 3)
+        .find(|s| revision::number(s) == 3)
         .unwrap();
     assert_eq!(back.annotations()[revision::HISTORY], "1");
     cluster.stop().await;
@@ -297,7 +297,7 @@ async fn a_rollout_that_can_not_progress_says_so_and_recovers() {
         .api
         .all::<ReplicaSet>()
         .into_iter()
-        .find(|s| revision::of(s) == 2)
+        .find(|s| revision::number(s) == 2)
         .unwrap();
     assert_eq!(
         condition(&d, "Progressing"),

@@ -98,16 +98,16 @@ pub fn plan(observed: &ObservedState<'_>, now: Timestamp) -> Plan {
         _ => seconds(now),
     };
     let deadline = policy::until_deadline(spec, start.0, now);
-    let verdict = policy::verdict(observed, &tally, deadline == Some(Duration::ZERO), now);
-    let stage = match &verdict {
-        Some(verdict) if verdict.type_ == FAILURE_TARGET => Stage::Failing,
+    let outcome = policy::outcome(observed, &tally, deadline == Some(Duration::ZERO), now);
+    let stage = match &outcome {
+        Some(outcome) if outcome.type_ == FAILURE_TARGET => Stage::Failing,
         None if !job.is_terminating() => Stage::Running,
         _ => Stage::Ending,
     };
     plan.untrack = tally.record(observed, &mut plan.status, stage);
-    if let Some(verdict) = verdict {
+    if let Some(outcome) = outcome {
         plan.status.start_time.get_or_insert(start);
-        plan.finish(observed, verdict, now);
+        plan.finish(observed, outcome, now);
     } else if stage == Stage::Running {
         plan.again = deadline;
         plan.status.start_time = (spec.suspend != Some(true)).then_some(start);
@@ -138,20 +138,20 @@ impl Plan {
 
     /// Deletes the active pods of a Job whose outcome is decided, and sets the terminal condition once all
     /// are ended and counted.
-    fn finish(&mut self, observed: &ObservedState<'_>, verdict: JobCondition, now: Timestamp) {
+    fn finish(&mut self, observed: &ObservedState<'_>, outcome: JobCondition, now: Timestamp) {
         let untracked: HashSet<&str> = self.untrack.iter().map(|pod| pod.uid()).collect();
         let deletable = observed
             .active()
             .filter(|pod| !pod::is_tracked(pod) || untracked.contains(pod.uid()));
         self.delete = deletable.take(MAX_WRITES).cloned().collect();
-        let type_ = if verdict.type_ == FAILURE_TARGET {
+        let type_ = if outcome.type_ == FAILURE_TARGET {
             FAILED
         } else {
             COMPLETE
         };
-        let reason = verdict.reason.as_deref().unwrap_or_default();
-        let terminal = conditions::new(type_, reason, verdict.message.clone().unwrap_or_default(), now);
-        conditions::set(&mut self.status, verdict);
+        let reason = outcome.reason.as_deref().unwrap_or_default();
+        let terminal = conditions::new(type_, reason, outcome.message.clone().unwrap_or_default(), now);
+        conditions::set(&mut self.status, outcome);
         if observed.unfinished().chain(observed.tracked()).next().is_none() {
             conditions::set(&mut self.status, terminal);
             if type_ == COMPLETE {

@@ -32,7 +32,7 @@ pub struct Attempt {
 
 impl Attempt {
     /// Reads a pod's annotations. `None` unless it has an index below `completions`.
-    pub fn of(spec: &JobSpec, pod: &Pod) -> Option<Self> {
+    pub fn from_pod(spec: &JobSpec, pod: &Pod) -> Option<Self> {
         let number = |key| pod.annotations().get(key)?.parse::<u32>().ok();
         let index = i64::from(number(INDEX)?);
         (index < spec.completions?.into()).then(|| Self {

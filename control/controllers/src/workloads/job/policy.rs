@@ -91,7 +91,7 @@ pub fn until_deadline(spec: &JobSpec, start: Timestamp, now: Timestamp) -> Optio
 
 /// The `FailureTarget` or `SuccessCriteriaMet` condition, once the outcome of the Job is decided. A stored
 /// one is final.
-pub fn verdict(
+pub fn outcome(
     observed: &ObservedState<'_>,
     tally: &Tally,
     is_overdue: bool,

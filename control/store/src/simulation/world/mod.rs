@@ -112,7 +112,7 @@ impl World {
         let mut random = StdRng::seed_from_u64(seed);
         let voters = [1, 2, 3];
         let lies = sabotage == Sabotage::AckBeforeFsync;
-        let members = voters.map(|id| (id, Member::new(id, SimDisk::of_voter(&voters, lies))));
+        let members = voters.map(|id| (id, Member::new(id, SimDisk::for_voter(&voters, lies))));
         let profile = FaultProfile::new(&mut random);
         let mut world = Self {
             now: 0,

@@ -1,6 +1,6 @@
-//! Finds the holds of listeners, which are the claims that they have been granted.
+//! Finds the reservations of listeners, which are the claims that they have been granted.
 //!
-//! The leader records each hold in the listener's condition [`CONDITION`], where tenants cannot write and
+//! The leader records each reservation in the listener's condition [`CONDITION`], where tenants cannot write and
 //! every server finds it. A record counts until it is overwritten, even if the listener has changed or is
 //! gone. Otherwise a tenant could let another take its port, and return with the old record.
 
@@ -21,7 +21,7 @@ use crate::{
 pub const CONDITION: &str = "skiff.dev/PortHeld";
 
 /// The stored decision about one listener.
-pub struct Verdict {
+pub struct ListenerDecision {
     listener: String,
     /// The generation of the object that the decision was made for.
     generation: i64,
@@ -35,8 +35,8 @@ enum Outcome {
     Refused,
 }
 
-impl Verdict {
-    /// Reads the verdicts in the status of a Gateway or ListenerSet.
+impl ListenerDecision {
+    /// Reads the decisions in the status of a Gateway or ListenerSet.
     pub fn read_all(status: &Value) -> Vec<Self> {
         list(status, "listeners").iter().filter_map(Self::read).collect()
     }
@@ -87,36 +87,36 @@ pub fn record(listener: &Listener) -> Option<String> {
     listener.has_port.then(|| json!(claim).to_string())
 }
 
-/// Returns the ports with all holds. `gateways` have their listeners, none of them placed, and `previous` is
+/// Returns the ports with all reservations. `gateways` have their listeners, none of them placed, and `previous` is
 /// this server's last result.
 pub fn reserve(objects: &Objects, gateways: &[Gateway], previous: &[Gateway]) -> Ports {
     let mut ports = Ports::default();
     for gateway in oldest_first(&objects.gateways) {
-        reserve_recorded(&mut ports, Kind::Gateway, &gateway.meta, gateway.verdicts());
+        reserve_recorded(&mut ports, Kind::Gateway, &gateway.meta, gateway.decisions());
     }
     for set in oldest_first(&objects.listener_sets) {
-        reserve_recorded(&mut ports, Kind::ListenerSet, &set.meta, set.verdicts());
+        reserve_recorded(&mut ports, Kind::ListenerSet, &set.meta, set.decisions());
     }
     let served = previous.iter().flat_map(Gateway::all_listeners);
     let served = served.filter(|listener| listener.has_port);
     let served: HashMap<_, _> = served.map(|listener| (&listener.key, &listener.claim)).collect();
     for gateway in gateways {
-        let own = (gateway.meta(), gateway.object.verdicts(), &gateway.listeners);
+        let own = (gateway.meta(), gateway.object.decisions(), &gateway.listeners);
         let sets = gateway.sets.iter();
-        let sets = sets.map(|set| (&set.object.meta, set.object.verdicts(), &set.listeners));
-        for (meta, verdicts, listeners) in [own].into_iter().chain(sets) {
+        let sets = sets.map(|set| (&set.object.meta, set.object.decisions(), &set.listeners));
+        for (meta, decisions, listeners) in [own].into_iter().chain(sets) {
             for listener in listeners {
-                let verdict = verdicts.iter().find(|verdict| {
-                    verdict.listener == listener.spec.name && verdict.generation == meta.generation
+                let decision = decisions.iter().find(|decision| {
+                    decision.listener == listener.spec.name && decision.generation == meta.generation
                 });
-                let is_held = match verdict {
-                    Some(verdict) => matches!(verdict.outcome, Outcome::Unrecorded),
+                let is_held = match decision {
+                    Some(decision) => matches!(decision.outcome, Outcome::Unrecorded),
                     // Memory counts only until the leader has decided, so servers that saw changes in
                     // different orders come to agree.
                     None => served.get(&listener.key) == Some(&&listener.claim),
                 };
                 if is_held && let Some(claim) = &listener.claim {
-                    ports.hold(claim.clone());
+                    ports.reserve(claim.clone());
                 }
             }
         }
@@ -124,9 +124,9 @@ pub fn reserve(objects: &Objects, gateways: &[Gateway], previous: &[Gateway]) ->
     ports
 }
 
-fn reserve_recorded(ports: &mut Ports, kind: Kind, meta: &Meta, verdicts: &[Verdict]) {
-    for claim in verdicts.iter().filter_map(Verdict::record) {
-        ports.hold(Claim {
+fn reserve_recorded(ports: &mut Ports, kind: Kind, meta: &Meta, decisions: &[ListenerDecision]) {
+    for claim in decisions.iter().filter_map(ListenerDecision::record) {
+        ports.reserve(Claim {
             namespace: meta.namespace.clone(),
             is_of_set: kind == Kind::ListenerSet,
             ..claim.clone()
@@ -134,7 +134,7 @@ fn reserve_recorded(ports: &mut Ports, kind: Kind, meta: &Meta, verdicts: &[Verd
     }
 }
 
-/// Returns the updates that end the holds of objects which get no other status: Gateways that have left
+/// Returns the updates that end the reservations of objects which get no other status: Gateways that have left
 /// skiff's classes, and ListenerSets without a Gateway of those classes.
 pub fn releases(objects: &Objects, gateways: &[Gateway]) -> Vec<Update> {
     let owners = gateways.iter().flat_map(Gateway::owners);
@@ -154,7 +154,7 @@ pub fn releases(objects: &Objects, gateways: &[Gateway]) -> Vec<Update> {
 }
 
 fn release<S>(kind: Kind, object: &Object<S>) -> Option<Update> {
-    object.verdicts().iter().find_map(Verdict::record)?;
+    object.decisions().iter().find_map(ListenerDecision::record)?;
     // Entries without the condition are another controller's.
     let mut entries = list(&object.status(), "listeners").to_vec();
     entries.retain(|entry| {
