@@ -109,6 +109,7 @@ struct Applier {
 
 /// Applies the folder until the future is dropped. Each attempt calls `connect` for a new client, because the
 /// client's certificate may have been renewed.
+#[tracing::instrument(name = "manifests", skip_all, fields(dir = ?config.dir))]
 pub async fn run<F, E>(config: Config, connect: impl Fn() -> F)
 where
     F: Future<Output = Result<Client, E>>,

@@ -56,7 +56,10 @@ pub(crate) fn start<S: StateMachine, D: LogDisk, T: Transport>(
     transport: T,
     shared: Arc<Shared>,
 ) -> Result<mpsc::Sender<Input<S::Output>>, OpenError> {
-    let core = Core::start(config, log.clone(), machine, shared.clone(), rand::random())?;
+    // The span is a root, because the threads outlive the operation that starts them.
+let span = tracing::info_span!(parent: None, "raft", member = config.member);
+let writers_span = span.clone();
+let core = Core::start(config, log.clone(), machine, shared.clone(), rand::random())?;
     let (inputs, inbox) = mpsc::channel();
     let (writer, tasks) = mpsc::channel();
     let reports = inputs.clone();
@@ -64,7 +67,8 @@ pub(crate) fn start<S: StateMachine, D: LogDisk, T: Transport>(
     let writer_thread = std::thread::Builder::new()
         .name("raft-log".into())
         .spawn(move || {
-            // The report is not needed once the raft thread has exited.
+            let _span = writers_span.entered();
+// The report is not needed once the raft thread has exited.
             let send = |report| {
                 reports.send(Input::Report(report)).ok();
             };
@@ -89,7 +93,8 @@ pub(crate) fn start<S: StateMachine, D: LogDisk, T: Transport>(
     std::thread::Builder::new()
         .name("raft".into())
         .spawn(move || {
-            let _mark = MarkClosed(shared);
+            let _span = span.entered();
+let _mark = MarkClosed(shared);
             let Err(end) = driver.run(&inbox, tick);
             driver.finish(end, inbox);
         })
@@ -224,7 +229,9 @@ impl<S: StateMachine, D: LogDisk, T: Transport> Driver<S, D, T> {
         done: fn(std::io::Result<V>) -> Input<S::Output>,
     ) -> Option<JoinHandle<()>> {
         let inputs = self.inputs.clone();
-        let spawned = std::thread::Builder::new().name(name.into()).spawn(move || {
+        let span = tracing::info_span!("job", name);
+let spawned = std::thread::Builder::new().name(name.into()).spawn(move || {
+let _span = span.entered();
             let outcome =
                 catch_unwind(AssertUnwindSafe(job)).unwrap_or_else(|_| Err(std::io::Error::other(PANICKED)));
             inputs.send(done(outcome)).ok();

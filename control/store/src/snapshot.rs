@@ -202,6 +202,7 @@ impl Offline {
     ///
     /// # Errors
     /// The store is in use, corrupt or empty.
+    #[tracing::instrument(name = "open_stopped_store")]
     pub fn open(dir: &Path, member: u64) -> Result<Self, OpenError> {
         let directory = Arc::new(Directory::open(dir)?);
         let watched = Arc::new(WatchedState::default());

@@ -80,7 +80,9 @@ impl Store {
         layer: impl FnOnce(Log) -> D + Send + 'static,
     ) -> Result<Self, OpenError> {
         let member = config.member;
+        let span = tracing::info_span!("open_store", dir = ?config.dir);
         let opened = tokio::task::spawn_blocking(move || {
+            let _span = span.entered();
             if config.first_start == FirstStart::Past {
                 check_not_gone(&config.dir)?;
             }

@@ -193,6 +193,7 @@ impl Reconciler<'_> {
     }
 
     /// Tries to get a certificate, and enters the outcome in the order history.
+    #[tracing::instrument(name = "order", skip_all, fields(secret = goal.secret))]
     async fn attempt(&mut self, goal: &Goal<'_>) -> Result<(), Error> {
         self.history.save(self.api).await?;
         let transport = Transport::new(self.issuer.settings.client.clone());
@@ -212,12 +213,7 @@ impl Reconciler<'_> {
             entry.order = None;
         }
         let message = skiff_support::chain(&error);
-        tracing::warn!(
-            namespace = self.namespace,
-            secret = goal.secret,
-            error = format!("{message:.600}"),
-            "ACME order failed"
-        );
+        tracing::warn!(error = format!("{message:.600}"), "ACME order failed");
         self.history
             .value
             .record_failure(goal, &message, transport.retry_after(), Timestamp::now());
@@ -280,11 +276,7 @@ impl Reconciler<'_> {
             &key.serialize_pem(),
         );
         write_secret(self.api, &secret).await?;
-        tracing::info!(
-            namespace = self.namespace,
-            secret = goal.secret,
-            "ACME certificate issued"
-        );
+        tracing::info!("ACME certificate issued");
         let message = format!(
             "Secret {:?} has a new certificate, valid until {}",
             goal.secret, leaf.not_after

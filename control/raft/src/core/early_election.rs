@@ -39,7 +39,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             return;
         }
         let term = raft.term;
-        tracing::info!(member, term, "the leader's process has exited");
+        tracing::info!(leader = member, term, "the leader's process has exited");
         raft.become_follower(term, INVALID_ID);
         self.campaign_soon();
     }

@@ -297,6 +297,7 @@ impl Graph {
             .for_each(|entry| self.queue.add(DueObject::from_entry(entry)));
     }
 
+    #[tracing::instrument(name = "ownership_graph", skip_all, fields(kind = kind.kind))]
     async fn follow(&self, api: &dyn Api, kind: &Arc<ResourceKind>) {
         let mut listing = 0;
         loop {
@@ -308,7 +309,7 @@ impl Graph {
                         WatchEvent::Applied(json) => match Meta::parse(&json) {
                             Ok(meta) => self.insert(kind, &meta, listing),
                             Err(error) => {
-                                tracing::warn!(kind = kind.kind, %error, "skipping an object without metadata")
+                                tracing::warn!(%error, "skipping an object without metadata")
                             }
                         },
                         WatchEvent::Deleted(json) => {
@@ -332,7 +333,7 @@ impl Graph {
                 }
                 tokio::time::sleep(COALESCE_DELAY).await;
             }
-            tracing::warn!(kind = kind.kind, "watch ended");
+            tracing::warn!("watch ended");
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }

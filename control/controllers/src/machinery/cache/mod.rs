@@ -433,6 +433,7 @@ impl<T: Object> Cache<T> {
     }
 
     /// Watches the resource until the future is dropped.
+    #[tracing::instrument(name = "cache", skip_all, fields(kind = T::KIND))]
     pub async fn feed(&self, api: &Arc<dyn Api>) {
         let resource = resource_of::<T>();
         loop {
@@ -458,7 +459,7 @@ impl<T: Object> Cache<T> {
                 }
             }
             // The watch ends by itself only when the server stops; until we are stopped too, try again.
-            tracing::warn!(kind = T::KIND, "watch ended");
+            tracing::warn!("watch ended");
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }

@@ -25,6 +25,7 @@ type Output = watch::Sender<Option<Arc<Resolution>>>;
 
 /// Publishes the resolution of the Gateway API's objects until the future is dropped. Watches nothing while
 /// the CRDs are absent.
+#[tracing::instrument(name = "gateway_resolver", skip_all)]
 pub async fn resolve_gateways(api: Arc<dyn Api>, has_pool: bool, node_ports: NodePortRange, output: Output) {
     // A member that is still catching up must not tell nodes that their routes are gone.
     while api

@@ -38,6 +38,7 @@ impl Survey {
     }
 
     /// Runs rounds until the future is dropped.
+    #[tracing::instrument(name = "sleep_survey", skip_all)]
     pub async fn run(&self, client: &Client) {
         futures::future::join_all([(); PARALLEL_ROUNDS].map(|()| self.run_rounds(client))).await;
     }
