@@ -131,8 +131,8 @@ impl Queue {
                 {
                     self.schedule(&metadata.namespace, SETTLE_TIME);
                 }
-                // A namespace may have ended its requests while no controller ran. Without a reconcile, its order
-                // history would go on saying that certificates are due.
+                // A namespace may have ended its requests while no controller ran. Without a reconcile, its
+                // order history would go on saying that certificates are due.
                 if metadata.namespace == renewals::NAMESPACE
                     && let Some(namespace) = metadata.name.strip_prefix(renewals::HISTORY_PREFIX)
                     && !plan.contains_key(namespace)

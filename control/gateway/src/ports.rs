@@ -1,8 +1,8 @@
 //! Decides which listeners get their ports and host names.
 //!
 //! Listeners are placed in the order of the Gateway API, by age. But a listener is also refused if it
-//! conflicts with a reservation of another namespace, so between namespaces age decides only among listeners that
-//! ask at the same time.
+//! conflicts with a reservation of another namespace, so between namespaces age decides only among listeners
+//! that ask at the same time.
 
 use std::collections::HashMap;
 
@@ -66,9 +66,9 @@ impl Claim {
             && covers(&other.hostname, &self.hostname)
     }
 
-    /// Whether only the order of the Gateway API decides between this claim and a reservation. That is so within a
-    /// namespace, and for a Gateway against its own ListenerSets, over which the specification gives it
-    /// precedence.
+    /// Whether only the order of the Gateway API decides between this claim and a reservation. That is so
+    /// within a namespace, and for a Gateway against its own ListenerSets, over which the specification gives
+    /// it precedence.
     fn may_displace(&self, reservation: &Self) -> bool {
         self.namespace == reservation.namespace || self.gateway == reservation.gateway && !self.is_of_set
     }
@@ -116,8 +116,8 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// Reserves a claim for its namespace, unless an earlier reservation excludes it. All reservations must be added before
-    /// any listener is placed.
+    /// Reserves a claim for its namespace, unless an earlier reservation excludes it. All reservations must
+    /// be added before any listener is placed.
     pub fn reserve(&mut self, claim: Claim) {
         let reservations = &mut self.ports.entry(claim.key()).or_default().reservations;
         let excludes = |earlier: &Claim| {

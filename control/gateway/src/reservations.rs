@@ -1,7 +1,7 @@
 //! Finds the reservations of listeners, which are the claims that they have been granted.
 //!
-//! The leader records each reservation in the listener's condition [`CONDITION`], where tenants cannot write and
-//! every server finds it. A record counts until it is overwritten, even if the listener has changed or is
+//! The leader records each reservation in the listener's condition [`CONDITION`], where tenants cannot write
+//! and every server finds it. A record counts until it is overwritten, even if the listener has changed or is
 //! gone. Otherwise a tenant could let another take its port, and return with the old record.
 
 use std::collections::{HashMap, HashSet};
@@ -87,8 +87,8 @@ pub fn record(listener: &Listener) -> Option<String> {
     listener.has_port.then(|| json!(claim).to_string())
 }
 
-/// Returns the ports with all reservations. `gateways` have their listeners, none of them placed, and `previous` is
-/// this server's last result.
+/// Returns the ports with all reservations. `gateways` have their listeners, none of them placed, and
+/// `previous` is this server's last result.
 pub fn reserve(objects: &Objects, gateways: &[Gateway], previous: &[Gateway]) -> Ports {
     let mut ports = Ports::default();
     for gateway in oldest_first(&objects.gateways) {
@@ -134,8 +134,8 @@ fn reserve_recorded(ports: &mut Ports, kind: Kind, meta: &Meta, decisions: &[Lis
     }
 }
 
-/// Returns the updates that end the reservations of objects which get no other status: Gateways that have left
-/// skiff's classes, and ListenerSets without a Gateway of those classes.
+/// Returns the updates that end the reservations of objects which get no other status: Gateways that have
+/// left skiff's classes, and ListenerSets without a Gateway of those classes.
 pub fn releases(objects: &Objects, gateways: &[Gateway]) -> Vec<Update> {
     let owners = gateways.iter().flat_map(Gateway::owners);
     let resolved: HashSet<&str> = owners.map(|(_, meta, _)| &*meta.uid).collect();

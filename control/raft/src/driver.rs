@@ -57,9 +57,9 @@ pub(crate) fn start<S: StateMachine, D: LogDisk, T: Transport>(
     shared: Arc<Shared>,
 ) -> Result<mpsc::Sender<Input<S::Output>>, OpenError> {
     // The span is a root, because the threads outlive the operation that starts them.
-let span = tracing::info_span!(parent: None, "raft", member = config.member);
-let writers_span = span.clone();
-let core = Core::start(config, log.clone(), machine, shared.clone(), rand::random())?;
+    let span = tracing::info_span!(parent: None, "raft", member = config.member);
+    let writers_span = span.clone();
+    let core = Core::start(config, log.clone(), machine, shared.clone(), rand::random())?;
     let (inputs, inbox) = mpsc::channel();
     let (writer, tasks) = mpsc::channel();
     let reports = inputs.clone();
@@ -68,7 +68,7 @@ let core = Core::start(config, log.clone(), machine, shared.clone(), rand::rando
         .name("raft-log".into())
         .spawn(move || {
             let _span = writers_span.entered();
-// The report is not needed once the raft thread has exited.
+            // The report is not needed once the raft thread has exited.
             let send = |report| {
                 reports.send(Input::Report(report)).ok();
             };
@@ -94,7 +94,7 @@ let core = Core::start(config, log.clone(), machine, shared.clone(), rand::rando
         .name("raft".into())
         .spawn(move || {
             let _span = span.entered();
-let _mark = MarkClosed(shared);
+            let _mark = MarkClosed(shared);
             let Err(end) = driver.run(&inbox, tick);
             driver.finish(end, inbox);
         })
@@ -230,8 +230,8 @@ impl<S: StateMachine, D: LogDisk, T: Transport> Driver<S, D, T> {
     ) -> Option<JoinHandle<()>> {
         let inputs = self.inputs.clone();
         let span = tracing::info_span!("job", name);
-let spawned = std::thread::Builder::new().name(name.into()).spawn(move || {
-let _span = span.entered();
+        let spawned = std::thread::Builder::new().name(name.into()).spawn(move || {
+            let _span = span.entered();
             let outcome =
                 catch_unwind(AssertUnwindSafe(job)).unwrap_or_else(|_| Err(std::io::Error::other(PANICKED)));
             inputs.send(done(outcome)).ok();

@@ -63,7 +63,13 @@ impl Task {
             Self::Write { record, .. } => log.append(record)?,
             Self::Restore { job, base, hard, .. } => {
                 if let Some(attempt) = job {
-                    attempt().map_err(|error| if is_shortage(&error) { LogError::NoSpace } else { LogError::Snapshot(error) })?;
+                    attempt().map_err(|error| {
+                        if is_shortage(&error) {
+                            LogError::NoSpace
+                        } else {
+                            LogError::Snapshot(error)
+                        }
+                    })?;
                     *job = None;
                     return Ok(false);
                 }

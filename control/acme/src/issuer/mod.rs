@@ -28,8 +28,8 @@ use crate::{
 };
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_mins(3);
-/// The longest time between reconciles. A recheck notices a clock that has jumped, and repeats the events that
-/// have expired.
+/// The longest time between reconciles. A recheck notices a clock that has jumped, and repeats the events
+/// that have expired.
 const RECHECK_INTERVAL: Duration = Duration::from_mins(10);
 
 pub struct Issuer {
@@ -92,7 +92,8 @@ struct Reconciler<'a> {
 }
 
 impl Reconciler<'_> {
-    /// Reconciles the Secrets up to the first that needs an order, and returns the time of the next reconcile.
+    /// Reconciles the Secrets up to the first that needs an order, and returns the time of the next
+    /// reconcile.
     async fn run(&mut self, requests: &Requests) -> Result<Timestamp, Error> {
         let config = &self.issuer.settings.config;
         let now = Timestamp::now();

@@ -41,8 +41,8 @@ pub struct Requests {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Request {
     pub hosts: Hosts,
-    /// The hosts that another namespace also uses, each with the conflicting object. Such a host is renewed, but
-    /// gets no first certificate.
+    /// The hosts that another namespace also uses, each with the conflicting object. Such a host is renewed,
+    /// but gets no first certificate.
     pub contested: BTreeMap<String, Reference>,
     pub applicants: Vec<Reference>,
     pub is_reachable: bool,

@@ -11,8 +11,8 @@ use skiff_protocol::{
 
 use super::{Condition, Fault, Update, merge};
 use crate::{
-    Awaited, GROUP, Gateway, Kind, Meta, Resolution, Stall, gateways::ListenerSet, hostname::covers, is_true,
-    listeners::Listener,
+    Awaited, GROUP, Gateway, Kind, Meta, Resolution, Stall, gateways::ListenerSet, hostname::covers,
+    listeners::Listener, reservations,
 };
 
 /// The API's limit on `status.addresses`.
@@ -251,7 +251,7 @@ impl Builder<'_> {
                 is_true: conflict.is_some(),
                 detail: conflict.unwrap_or(Fault::new("NoConflicts", "")),
             },
-            match is_true::record(listener) {
+            match reservations::record(listener) {
                 Some(record) => Condition::with(reservations::CONDITION, Fault::new("Held", record)),
                 None => Condition::unless(reservations::CONDITION, Some(&Fault::new("NotHeld", ""))),
             },

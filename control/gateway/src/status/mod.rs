@@ -94,7 +94,7 @@ impl Condition {
 
     /// Sets the message if the condition is true.
     fn with_message(mut self, message: Option<&str>) -> Self {
-        if self.holds
+        if self.is_true
             && let Some(message) = message
         {
             message.clone_into(&mut self.detail.message);

@@ -86,7 +86,11 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                 // writes while its link is. A full disk may never catch up, so its clients are sent elsewhere
                 // too.
                 let log = &raft.raft_log;
-                let expected = if self.shared.full.load(Ordering::Relaxed) { log.committed } else { log.committed.min(log.persisted) };
+                let expected = if self.shared.full.load(Ordering::Relaxed) {
+                    log.committed
+                } else {
+                    log.committed.min(log.persisted)
+                };
                 let has_advanced = std::mem::replace(&mut isolation.commit, message.commit) < message.commit;
                 let gap = now.saturating_sub(std::mem::replace(&mut isolation.heartbeat_at, now));
                 if message.commit < expected && !has_advanced {
@@ -161,7 +165,11 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         if !self.isolation.is_isolated {
             return;
         }
-        let reason = if self.shared.full.load(Ordering::Relaxed) { NO_SPACE } else { "no leader is reachable from this member };
+        let reason = if self.shared.full.load(Ordering::Relaxed) {
+            NO_SPACE
+        } else {
+            "no leader is reachable from this member, or the cluster has no quorum"
+        };
         let refused = || Error::Unavailable(reason.into());
         for entry in std::mem::take(&mut self.unproposed) {
             if let Some(proposed) = self

@@ -191,7 +191,11 @@ fn delays_and_stalls_below_the_election_timeout_fail_no_request() {
             }
             while cluster.now < end + Duration::from_millis(100) {
                 let id = random.random_range(1..=3);
-                answers.push(if random.random_bool(0.2) { cluster.write(id) } else { cluster.read(id) });
+                answers.push(if random.random_bool(0.2) {
+                    cluster.write(id)
+                } else {
+                    cluster.read(id)
+                });
                 cluster.run(STEP);
             }
         }

@@ -10,13 +10,13 @@ use std::{collections::HashMap, sync::Arc};
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
+use skiff_objects::PodFacts as _;
 use tokio::time::Instant;
 
 use crate::{
     DeleteOptions,
     machinery::{self, Caches, Client, Error, Key, Object, Outcome, Queue, Severity, Worker, pods},
 };
-use skiff_objects::PodFacts as _;
 use taints::Timer;
 pub use taints::tolerates;
 

@@ -15,6 +15,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, Time},
 };
 use parking_lot::Mutex;
+use skiff_objects::{Conditions as _, PodFacts as _};
 use tokio::time::Instant;
 
 use crate::{
@@ -25,7 +26,6 @@ use cidr::Allocator;
 use disruption::{Limiter, TaintDecision};
 use plan::{ObservedState, Plan, is_evicting, plan, ready};
 use ranges::PodRange;
-use skiff_objects::{Conditions as _, PodFacts as _};
 
 /// How often a tainted node is checked, because its taint is removed if all nodes become unhealthy.
 const RECHECK: Duration = Duration::from_secs(10);

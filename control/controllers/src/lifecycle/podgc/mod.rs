@@ -7,6 +7,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
+use skiff_objects::PodFacts as _;
 use tokio::time::Instant;
 
 use crate::{
@@ -14,7 +15,6 @@ use crate::{
     machinery::{self, Client, Error, Key, Object, Outcome, Queue, Worker, pods},
 };
 use plan::{Candidates, Reason, is_never_bound, is_out_of_service};
-use skiff_objects::PodFacts as _;
 
 /// The interval between sweeps.
 const PERIOD: Duration = Duration::from_secs(20);

@@ -22,13 +22,13 @@ use k8s_openapi::api::{
     core::v1::{Pod, Service},
     discovery::v1::EndpointSlice,
 };
+use skiff_objects::ServiceFacts as _;
 use skiff_protocol::names::{endpoint_slice::SERVICE_NAME, topology::ZONE};
 
 use crate::{
     DeleteOptions,
     machinery::{self, Caches, Client, Error, Key, Object, Outcome, Queue, Wait, Worker, pods, selector},
 };
-use skiff_objects::ServiceFacts as _;
 use slices::{MANAGED_BY, MANAGER, Plan};
 use trigger::{Triggers, annotate};
 

@@ -38,6 +38,7 @@ use k8s_openapi::api::{
     discovery::v1::EndpointSlice,
 };
 use parking_lot::Mutex;
+use skiff_objects::{Conditions as _, NodeFacts as _, ServiceFacts as _};
 use skiff_protocol::names::{
     endpoint_slice::SERVICE_NAME,
     load_balancer::{EXCLUDED, LOCAL_ADDRESSES, LOOPBACK_ADDRESS, LOWEST_PORT, SERVED},
@@ -50,7 +51,6 @@ use crate::{
 };
 pub use pool::{Network, Pool, PoolError, Refusal, address as pool_address};
 use sharing::Allocation;
-use skiff_objects::{Conditions as _, NodeFacts as _, ServiceFacts as _};
 use status::{has_condition, set_conditions, set_ingress};
 
 pub struct Controller {

@@ -63,7 +63,8 @@ pub(super) struct Allocation {
 }
 
 impl Allocation {
-    /// Reads the allocation from a Service's status. Without the condition [`FROM_POOL`], it counts from `now`.
+    /// Reads the allocation from a Service's status. Without the condition [`FROM_POOL`], it counts from
+    /// `now`.
     pub fn from_status(service: &Arc<Service>, now: Timestamp) -> Option<Self> {
         let condition = stored(service, FROM_POOL, "True");
         let granted = |statuses: &Vec<PortStatus>| {

@@ -121,7 +121,8 @@ pub(super) fn managed_elsewhere(service: &Service, now: &Time) -> Finding {
     }
 }
 
-/// Describes an allocation from the pool. The transition time of [`FROM_POOL`] is the start of the allocation.
+/// Describes an allocation from the pool. The transition time of [`FROM_POOL`] is the start of the
+/// allocation.
 pub(super) fn findings(
     service: &Service,
     choice: &Result<Allocation, Refusal>,

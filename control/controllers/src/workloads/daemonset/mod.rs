@@ -22,6 +22,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::LabelSelector,
 };
 use parking_lot::Mutex;
+use skiff_objects::PodFacts as _;
 
 use crate::machinery::{
     self, Client, Key, Object, Outcome, Queue, Severity, Wait, Worker,
@@ -32,7 +33,6 @@ use crate::machinery::{
 use backoff::Backoff;
 use placement::Placement;
 use plan::{ObservedState, Slot};
-use skiff_objects::PodFacts as _;
 
 /// A backoff, after the uid and generation of the set that it applies to.
 type ScopedBackoff = (String, Option<i64>, Backoff);

@@ -32,12 +32,12 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::LabelSelector,
 };
+use skiff_objects::PodFacts as _;
 
 use crate::machinery::{
     self, Client, Error, Key, Object, Outcome, Queue, Severity, Wait, Worker, listen, ownership, selector,
 };
 use plan::{ObservedState, Plan, plan};
-use skiff_objects::PodFacts as _;
 use tracker::Tracker;
 
 /// The `managedBy` value that names this controller.

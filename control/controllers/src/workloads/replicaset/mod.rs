@@ -12,6 +12,7 @@ use k8s_openapi::api::{
     apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus},
     core::v1::Pod,
 };
+use skiff_objects::PodFacts as _;
 
 use crate::machinery::{
     Cached, Client, Context, Object, ObjectController, Outcome,
@@ -21,7 +22,6 @@ use crate::machinery::{
 };
 use crate::network::sleep::writers;
 use plan::{ObservedState, Plan, plan};
-use skiff_objects::PodFacts as _;
 
 /// A kind that keeps a number of identical pods.
 pub trait Replicated: Cached {
