@@ -45,7 +45,7 @@ pub use storage::{
 };
 
 /// Settings of the controllers.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Config {
     /// The controllers that run.
     pub scope: Scope,
@@ -122,12 +122,7 @@ pub(crate) fn run_with(
                 .map(drop),
         );
     }
-    let drain = {
-        let stop = stop.clone();
-        let recorder = recorder.clone();
-        async move { recorder.run(stop).await }
-    };
-    tasks.spawn(drain);
+    tasks.spawn(stop.clone().run_until_cancelled_owned(recorder.run()).map(drop));
 
     async move {
         tokio::select! {

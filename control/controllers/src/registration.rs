@@ -94,7 +94,7 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("endpointslice", "endpointslice-controller", endpointslice::Controller::new);
     list.add("endpoints", "endpoint-controller", endpointslice::mirror::Controller::new);
     list.add("endpointslicemirroring", "endpointslicemirroring-controller", endpointslice::manual::controller);
-    list.add("servicecidr", "service-cidrs-controller", |client| servicecidr::Controller::new(client, &config.pod_cidr, config.load_balancer_pool.as_ref()));
+    list.add("servicecidr", "service-cidrs-controller", |client| servicecidr::controller(client, &config.pod_cidr, config.load_balancer_pool.as_ref()));
     list.add("sleep", "sleep-controller", sleep::Controller::new);
     list.add("storage-version-migration", "storage-version-migrator-controller", migration::controller);
     list.add("policy-status", "validatingadmissionpolicy-status-controller", policystatus::controller);

@@ -47,13 +47,6 @@ pub struct Resolution {
     pub(crate) snapshot: Arc<Snapshot>,
 }
 
-/// Omits the content, because it includes private keys.
-impl std::fmt::Debug for Resolution {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Resolution").finish_non_exhaustive()
-    }
-}
-
 /// A route with the results that are still current.
 struct CachedRoute {
     object: Object<spec::Route>,

@@ -284,12 +284,12 @@ pub struct Stats {
 /// A member of a Raft group. Cheap to clone. `O` is what a proposal's application returns.
 ///
 /// The group ends when it is closed or the last handle is dropped; dropping writes no checkpoint.
+#[derive(Clone)]
 pub struct Group<O> {
     requests: Arc<RequestSender<O>>,
     room: Arc<Semaphore>,
     shared: Arc<Shared>,
     tick: Duration,
-    leader_wait: Duration,
     answer_wait: Duration,
 }
 
@@ -299,19 +299,6 @@ struct RequestSender<O>(mpsc::Sender<Input<O>>);
 impl<O> Drop for RequestSender<O> {
     fn drop(&mut self) {
         self.0.send(Input::Request(Request::Gone)).ok();
-    }
-}
-
-impl<O> Clone for Group<O> {
-    fn clone(&self) -> Self {
-        Self {
-            requests: self.requests.clone(),
-            room: self.room.clone(),
-            shared: self.shared.clone(),
-            tick: self.tick,
-            leader_wait: self.leader_wait,
-            answer_wait: self.answer_wait,
-        }
     }
 }
 
@@ -381,7 +368,6 @@ impl<O: Send + 'static> Group<O> {
             room: Arc::new(Semaphore::new(QUEUE_BYTES)),
             shared,
             tick: config.tick,
-            leader_wait: config.leader_wait,
             answer_wait: config.answer_wait,
         })
     }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use jiff::Timestamp;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Time};
 use serde_json::{Map, Value, json, value::RawValue};
 
 use super::{Cached, Caches, Clock, Object, Recorder, Severity, events::About, resource_of, seconds};
@@ -188,6 +188,15 @@ impl Client {
         }
     }
 
+    /// Deletes a pod without a grace period.
+    pub async fn force_delete(&self, pod: &Pod) -> Result<(), Error> {
+        let options = DeleteOptions {
+            grace_seconds: Some(0),
+            ..DeleteOptions::default()
+        };
+        self.delete(pod, options).await
+    }
+
     /// Deletes objects of any kind from [`Api::list`]. Tries all of them, and returns the first error.
     pub async fn delete_listed(&self, objects: Vec<(Arc<ResourceKind>, Arc<Value>)>) -> Result<(), Error> {
         const PARALLEL: usize = 32;
@@ -216,11 +225,42 @@ impl Client {
 
     /// Reads an object from the API, not from the cache. `None`: it does not exist.
     pub async fn live<T: Cached>(&self, namespace: &str, name: &str) -> Result<Option<Arc<T>>, Error> {
-        let resource = resource_of::<T>();
+        let found = self.find(resource_of::<T>(), namespace, name).await?;
+        found
+            .map(|value| self.take::<T>(value.to_string().into()))
+            .transpose()
+    }
+
+    /// Like [`Self::live`], for an object of any kind, which no cache receives.
+    pub async fn find(
+        &self,
+        resource: ResourceName<'_>,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Arc<Value>>, Error> {
         match self.api.get(resource, namespace, name).await {
-            Ok(value) => self.take::<T>(value.to_string().into()).map(Some),
             Err(error) if error.code == 404 => Ok(None),
-            Err(error) => Err(api_error("get", resource, namespace, name)(error)),
+            found => found
+                .map(Some)
+                .map_err(api_error("get", resource, namespace, name)),
+        }
+    }
+
+    /// Sends a merge patch for an object of any kind. An object that is gone counts as done.
+    pub async fn merge(
+        &self,
+        resource: ResourceName<'_>,
+        namespace: &str,
+        name: &str,
+        patch: &Value,
+    ) -> Result<(), Error> {
+        match self
+            .api
+            .patch(resource, namespace, name, "", PatchKind::Merge, patch)
+            .await
+        {
+            Err(error) if error.code != 404 => Err(api_error("patch", resource, namespace, name)(error)),
+            _ => Ok(()),
         }
     }
 

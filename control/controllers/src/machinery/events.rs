@@ -11,7 +11,6 @@ use serde_json::json;
 use skiff_formats::decode::Undecodable;
 use skiff_protocol::events::{Destination, EventQueue, Occurrence, Severity, Write, WriteError};
 use skiff_tasks::shares::{Losses, Reservation};
-use tokio_util::sync::CancellationToken;
 
 use super::{Client, Clock, Object, resource_of, seconds, waits::Waits};
 use crate::{Api, ApiError, PatchKind};
@@ -135,9 +134,9 @@ impl Recorder {
         tokio::time::timeout(MAX_WAIT, room).await.ok()
     }
 
-    /// Writes events until `stop`.
-    pub async fn run(&self, stop: CancellationToken) {
-        stop.run_until_cancelled(self.queue.run()).await;
+    /// Writes events until the future is dropped.
+    pub async fn run(self) {
+        self.queue.run().await;
     }
 }
 

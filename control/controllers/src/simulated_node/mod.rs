@@ -16,10 +16,7 @@ use serde_json::{Value, json};
 use skiff_objects::PodFacts as _;
 use skiff_protocol::names::local_volume::{FINALIZER, NODE_LABEL, VOLUME_DIR};
 
-use crate::{
-    DeleteOptions,
-    machinery::{self, Client, Key, Object, Outcome, Queue, Worker, client::conversion, listen},
-};
+use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Worker, client::conversion, listen};
 
 const NAME: &str = "simulated";
 /// The addresses of the node and its pods are in the range for benchmarks (RFC 2544), which is not routed on
@@ -105,11 +102,7 @@ impl Controller {
         let new = status::plan(&pod, next_address, &self.client.time());
         self.client.patch_if_exists(&*pod, &new, "status").await?;
         if pod.is_terminating() && pod.metadata.deletion_grace_period_seconds != Some(0) {
-            let at_once = DeleteOptions {
-                grace_seconds: Some(0),
-                ..DeleteOptions::default()
-            };
-            self.client.delete(&*pod, at_once).await?;
+            self.client.force_delete(&pod).await?;
         }
         Ok(None)
     }

@@ -16,11 +16,8 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::{
-    PatchKind, ResourceName, WatchEvent,
-    machinery::{
-        self, About, Client, Key, Object, Outcome, Queue, Wait, Worker,
-        client::{api_error, difference},
-    },
+    ResourceName, WatchEvent,
+    machinery::{self, About, Client, Key, Object, Outcome, Queue, Wait, Worker, client::difference},
 };
 
 const SECRETS: ResourceName<'static> = machinery::resource_of::<Secret>();
@@ -105,12 +102,9 @@ impl Controller {
     async fn reconcile(&self, key: Key) -> Outcome {
         let namespace = key.namespace.as_str();
         let name = key.name.as_str();
-        let secret = match self.client.api.get(SECRETS, namespace, name).await {
-            Err(error) if error.code == 404 => {
-                self.secrets.lock().remove(&key);
-                return Ok(None);
-            }
-            found => found.map_err(api_error("get", SECRETS, namespace, name))?,
+        let Some(secret) = self.client.find(SECRETS, namespace, name).await? else {
+            self.secrets.lock().remove(&key);
+            return Ok(None);
         };
         let account = secret["metadata"]["annotations"][ACCOUNT]
             .as_str()
@@ -136,14 +130,8 @@ impl Controller {
             return Ok(None);
         };
         patch["metadata"]["resourceVersion"] = secret["metadata"]["resourceVersion"].clone();
-        let patched = self
-            .client
-            .api
-            .patch(SECRETS, namespace, name, "", PatchKind::Merge, &patch);
-        match patched.await {
-            Err(error) if error.code != 404 => Err(api_error("patch", SECRETS, namespace, name)(error)),
-            _ => Ok(None),
-        }
+        self.client.merge(SECRETS, namespace, name, &patch).await?;
+        Ok(None)
     }
 }
 

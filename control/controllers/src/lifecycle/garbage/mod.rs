@@ -18,7 +18,7 @@ use skiff_sleep_plan::WorkloadRef;
 pub use graph::Graph;
 
 use crate::{
-    DeleteOptions, PatchKind, ResourceKind,
+    DeleteOptions, ResourceKind,
     machinery::{self, Client, Error, Object as _, Outcome, Queue, Worker, client::api_error},
 };
 use graph::{Entry, Subgraph, Uid};
@@ -117,12 +117,10 @@ impl Controller {
         } else {
             ""
         };
-        match self.client.api.get(kind.name(), namespace, &owner.name).await {
-            Ok(found) if found["metadata"]["uid"] == owner.uid.as_str() => Ok(OwnerState::Exists),
-            Ok(_) => Ok(OwnerState::Gone),
-            Err(error) if error.code == 404 => Ok(OwnerState::Gone),
-            // An unreadable owner is such an error too: the dependent stays, and is retried with backoff.
-            Err(error) => Err(api_error("get", kind.name(), namespace, &owner.name)(error)),
+        // An unreadable owner is an error too: the dependent stays, and is retried with backoff.
+        match self.client.find(kind.name(), namespace, &owner.name).await? {
+            Some(found) if found["metadata"]["uid"] == owner.uid.as_str() => Ok(OwnerState::Exists),
+            _ => Ok(OwnerState::Gone),
         }
     }
 
@@ -203,25 +201,16 @@ impl Controller {
         let r = entry.kind.name();
         let namespace = entry.namespace.as_str();
         let name = entry.name.as_str();
-        let live = match self.client.api.get(r, namespace, name).await {
-            Ok(live) if live["metadata"]["uid"] == entry.uid.as_str() => live,
-            Ok(_) => return Ok(None),
-            Err(error) if error.code == 404 => return Ok(None),
-            Err(error) => return Err(api_error("get", r, namespace, name)(error)),
+        let live = match self.client.find(r, namespace, name).await? {
+            Some(live) if live["metadata"]["uid"] == entry.uid.as_str() => live,
+            _ => return Ok(None),
         };
         let mut changed = change(&live["metadata"]);
         changed["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
         changed["uid"] = live["metadata"]["uid"].clone();
         let patch = json!({"metadata": changed});
-        match self
-            .client
-            .api
-            .patch(r, namespace, name, "", PatchKind::Merge, &patch)
-            .await
-        {
-            Err(error) if error.code != 404 => Err(api_error("patch", r, namespace, name)(error)),
-            _ => Ok(None),
-        }
+        self.client.merge(r, namespace, name, &patch).await?;
+        Ok(None)
     }
 }
 

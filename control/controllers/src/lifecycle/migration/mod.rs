@@ -103,15 +103,7 @@ async fn migrate(client: &Client, kind: &ResourceKind) -> Result<bool, Error> {
 async fn rewrite(client: &Client, kind: &ResourceKind, object: &Value) -> Result<(), Error> {
     let namespace = text(object, "metadata.namespace");
     let name = text(object, "metadata.name");
-    let api = &client.api;
-    let empty = json!({});
-    match api
-        .patch(kind.name(), namespace, name, "", PatchKind::Merge, &empty)
-        .await
-    {
-        Err(error) if error.code != 404 => Err(api_error("patch", kind.name(), namespace, name)(error)),
-        _ => Ok(()),
-    }
+    client.merge(kind.name(), namespace, name, &json!({})).await
 }
 
 /// Makes `phase` the only true one of the three conditions.

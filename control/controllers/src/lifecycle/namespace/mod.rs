@@ -101,14 +101,10 @@ async fn content(client: &Client, namespace: &str) -> Result<Vec<Content>, Error
 
 async fn finalize(client: &Client, name: &str, uid: &str) -> Result<(), Error> {
     let r = resource_of::<Namespace>();
-    let live = match client.api.get(r, "", name).await {
-        Ok(live) => live,
-        Err(error) if error.code == 404 => return Ok(()),
-        Err(error) => return Err(api_error("get", r, "", name)(error)),
+    let live = match client.find(r, "", name).await? {
+        Some(live) if live["metadata"]["uid"] == uid => live,
+        _ => return Ok(()),
     };
-    if live["metadata"]["uid"] != uid {
-        return Ok(());
-    }
     let mut new = (*live).clone();
     let left = skiff_formats::json::list(&live, "spec.finalizers")
         .iter()

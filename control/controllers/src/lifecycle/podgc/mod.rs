@@ -10,10 +10,7 @@ use parking_lot::Mutex;
 use skiff_objects::PodFacts as _;
 use tokio::time::Instant;
 
-use crate::{
-    DeleteOptions,
-    machinery::{self, Client, Error, Key, Object, Outcome, Queue, Worker, pods},
-};
+use crate::machinery::{self, Client, Error, Key, Object, Outcome, Queue, Worker, pods};
 use plan::{Candidates, Reason, is_never_bound, is_out_of_service};
 
 /// The interval between sweeps.
@@ -173,11 +170,7 @@ impl Controller {
             }
             self.client.patch_if_exists(&**pod, &new, "status").await?;
         }
-        let at_once = DeleteOptions {
-            grace_seconds: Some(0),
-            ..DeleteOptions::default()
-        };
-        self.client.delete(&**pod, at_once).await
+        self.client.force_delete(pod).await
     }
 }
 

@@ -4,7 +4,7 @@
 
 mod plan;
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::{Endpoints, Node, Pod};
@@ -12,7 +12,7 @@ use skiff_objects::PodFacts as _;
 use skiff_protocol::names::{node::SERVER, system_pod::Part};
 
 use crate::{
-    DeleteOptions, Pool,
+    Pool,
     machinery::{self, Caches, Client, Key, Object, Outcome, Queue, Worker, client::conversion, listen},
 };
 
@@ -22,12 +22,6 @@ const RECHECK: Duration = Duration::from_secs(2);
 /// Tells whether the leader hears from the member with an ID.
 #[derive(Clone)]
 pub struct Liveness(pub Arc<dyn Fn(u64) -> bool + Send + Sync>);
-
-impl fmt::Debug for Liveness {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Liveness").finish_non_exhaustive()
-    }
-}
 
 /// The controller. Its keys are those of pods, which need not exist.
 pub struct Controller {
@@ -83,11 +77,7 @@ impl Controller {
         };
         if pod.is_terminating() {
             if pod.metadata.deletion_grace_period_seconds != Some(0) {
-                let at_once = DeleteOptions {
-                    grace_seconds: Some(0),
-                    ..DeleteOptions::default()
-                };
-                self.client.delete(&*pod, at_once).await?;
+                self.client.force_delete(&pod).await?;
             }
             return Ok(None);
         }

@@ -509,10 +509,8 @@ impl<T: Object> Cache<T> {
             let mut state = self.state.write();
             state.deleting.retain(|_, since| !old(since));
             let suspects = state.unconfirmed.iter().filter(|(_, (_, since))| old(since));
-            let suspects = suspects.filter_map(|(key, _)| {
-                let object = state.decoded(state.objects.get(key)?)?;
-                Some((key.clone(), object.uid().to_owned()))
-            });
+            let suspects =
+                suspects.filter_map(|(key, _)| Some((key.clone(), state.objects.get(key)?.uid.to_string())));
             suspects.collect()
         };
         for (key, uid) in suspects {

@@ -12,9 +12,6 @@ use super::{
 };
 use crate::machinery::{Key, Object};
 
-/// A CIDR of at least this length has no network and broadcast address of its own (RFC 3021).
-const POINT_TO_POINT: u8 = 31;
-
 /// Addresses for services of type LoadBalancer: ranges (`192.0.2.10-192.0.2.20`), single addresses and CIDRs,
 /// separated by commas. The first and last address of a CIDR are left out, as they may be the network's own;
 /// a range is taken as it is.
@@ -91,19 +88,22 @@ fn range(part: &str) -> Result<RangeInclusive<Ipv4Addr>, PoolError> {
             .map_err(|_| PoolError::Address(part.into(), text.into()))
     };
     if let Some((first, length)) = part.split_once('/') {
-        let base = u32::from(address(first)?);
-        let length: u8 = length
+        let base = address(first)?;
+        let network = length
             .parse()
             .ok()
-            .filter(|length| *length <= 32)
-            .ok_or_else(|| PoolError::PrefixLength(part.into(), length.into()))?;
-        let rest = u32::MAX.checked_shr(length.into()).unwrap_or(0);
-        if base & rest != 0 {
-            let network = Ipv4Addr::from(base & !rest);
-            return Err(PoolError::HostBits(part.into(), network, length));
+            .and_then(|length| Ipv4Net::new(base, length).ok());
+        let network = network.ok_or_else(|| PoolError::PrefixLength(part.into(), length.into()))?;
+        if network.network() != base {
+            return Err(PoolError::HostBits(
+                part.into(),
+                network.network(),
+                network.prefix_len(),
+            ));
         }
-        let own = u32::from(length < POINT_TO_POINT);
-        return Ok(Ipv4Addr::from(base + own)..=Ipv4Addr::from(base + rest - own));
+        let mut hosts = network.hosts();
+        let first = hosts.next().unwrap_or(base);
+        return Ok(first..=hosts.next_back().unwrap_or(first));
     }
     let Some((first, last)) = part.split_once('-') else {
         let only = address(part)?;
@@ -153,8 +153,7 @@ impl Pool {
     }
 
     fn addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
-        self.ranges()
-            .flat_map(|(first, last)| (u32::from(first)..=u32::from(last)).map(Ipv4Addr::from))
+        self.ranges.iter().cloned().flatten()
     }
 
     /// Chooses the address of a Service: the one it requests, else the one it has, else one that it can share

@@ -34,7 +34,7 @@ async fn start(cluster: &Cluster) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     caches.feed(&api, &mut tasks, &CancellationToken::new());
     caches.synced().await;
-    tasks.spawn(async move { recorder.run(CancellationToken::new()).await });
+    tasks.spawn(recorder.run());
     tasks.spawn(supervise(
         scheduler,
         Worker::new("scheduler", &Metrics::default()),

@@ -101,27 +101,14 @@ pub fn calculate(
         collision_count: before.collision_count,
         conditions: before.conditions,
     };
-    if available >= rollout::replicas(deployment) - rollout::max_unavailable(deployment) {
-        let text = "Deployment has minimum availability.";
-        set(
-            &mut status,
-            "Available",
-            "True",
-            "MinimumReplicasAvailable",
-            text,
-            now,
-        );
-    } else {
-        let text = "Deployment does not have minimum availability.";
-        set(
-            &mut status,
-            "Available",
-            "False",
-            "MinimumReplicasUnavailable",
-            text,
-            now,
-        );
-    }
+    let (value, reason, verb) =
+        if available >= rollout::replicas(deployment) - rollout::max_unavailable(deployment) {
+            ("True", "MinimumReplicasAvailable", "has")
+        } else {
+            ("False", "MinimumReplicasUnavailable", "does not have")
+        };
+    let text = format!("Deployment {verb} minimum availability.");
+    set(&mut status, "Available", value, reason, text, now);
     status
 }
 

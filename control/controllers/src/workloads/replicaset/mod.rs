@@ -157,9 +157,8 @@ async fn act<T: Replicated>(
         Err(error) => Some(("FailedCreate", error)),
     };
     let mut status = plan.status;
-    failure_condition(
+    set_failure_condition(
         client,
-        set,
         &mut status,
         failed.as_ref().map(|(r, e)| (*r, podcontrol::api_message(e))),
     );
@@ -176,21 +175,15 @@ async fn act<T: Replicated>(
     }
 }
 
-fn failure_condition(
+fn set_failure_condition(
     client: &Client,
-    set: &ReplicaSet,
     status: &mut ReplicaSetStatus,
     failed: Option<(&'static str, String)>,
 ) {
-    let had = |c: &&ReplicaSetCondition| c.type_.as_deref() == Some("ReplicaFailure");
-    let before = set
-        .status
-        .iter()
-        .flat_map(|s| s.conditions.iter().flatten())
-        .find(had)
-        .cloned();
     let conditions = status.conditions.get_or_insert_default();
-    conditions.retain(|c| c.type_.as_deref() != Some("ReplicaFailure"));
+    let is_failure = |c: &ReplicaSetCondition| c.type_.as_deref() == Some("ReplicaFailure");
+    let before = conditions.iter().find(|c| is_failure(c)).cloned();
+    conditions.retain(|c| !is_failure(c));
     if let Some((reason, message)) = failed {
         let same = before.filter(|c| c.reason.as_deref() == Some(reason));
         conditions.push(same.unwrap_or_else(|| ReplicaSetCondition {
