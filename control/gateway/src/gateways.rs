@@ -15,7 +15,7 @@ use crate::{
     feed::{Items, encode},
     listeners::Listener,
     objects::{Object, Objects, oldest_first},
-    spec,
+    reservations, spec,
 };
 
 /// A Gateway of one of skiff's classes.

@@ -19,6 +19,7 @@ use crate::{
     gateways::{self, Parents},
     objects::{ByKey, Object, Objects, Service},
     policies::Policies,
+    reservations,
     routes::{self, Binding, Patterns, Scope},
     spec, stalls, status,
 };

@@ -7,7 +7,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::LabelSelector,
 };
 
-use super::{Cached, Caches, Key, Object, Queue, history::Revisioned, selector};
+use super::{Cached, Caches, Key, Queue, history::Revisioned, selector};
 
 /// Queues the key of each object of a kind that changes or is deleted.
 pub fn own_keys<T: Cached>(caches: &Caches, queue: &Arc<Queue<Key>>) {

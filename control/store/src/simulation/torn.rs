@@ -28,7 +28,7 @@ struct Content {
 impl Content {
     /// Reads the log on a fresh thread, which has no cached record of another log or of this one before the
     /// tear: see [`open_log`].
-    fn read(log: &impl LogDisk) -> Self {
+    fn from_log(log: &impl LogDisk) -> Self {
         thread::scope(|scope| scope.spawn(|| Self::read(log)).join().unwrap())
     }
 
@@ -50,7 +50,7 @@ pub fn survives(disk: &SimDisk, record: &Record, random: &mut impl Rng) -> bool 
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join(FILE);
     let note = dir.path().join(NOTE);
-    let before = Content::read(disk);
+    let before = Content::from_log(disk);
     let log = open(dir.path());
     log.reset(&before.base, &before.hard).unwrap();
     let entries = before.entries.clone();
@@ -58,13 +58,13 @@ pub fn survives(disk: &SimDisk, record: &Record, random: &mut impl Rng) -> bool 
     let mut left = fs::read(&file).unwrap();
     let noted = fs::read(&note).unwrap();
     log.append(record).unwrap();
-    let after = Content::read(&log);
+    let after = Content::from_log(&log);
     drop(log);
 
     tear(&mut left, &fs::read(&file).unwrap(), random);
     fs::write(&file, left).unwrap();
     fs::write(&note, noted).unwrap();
-    let found = Content::read(&open(dir.path()));
+    let found = Content::from_log(&open(dir.path()));
     assert!(
         found == before || found == after,
         "{found:?} is left of {after:?}"

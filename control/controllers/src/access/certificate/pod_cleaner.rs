@@ -6,7 +6,7 @@ use k8s_openapi::api::certificates::v1::PodCertificateRequest;
 
 use crate::{
     DeleteOptions,
-    machinery::{Client, Context, ObjectController, Outcome, listen, remaining},
+    machinery::{Client, Context, Object as _, ObjectController, Outcome, listen, remaining},
 };
 
 const LIFETIME_SECONDS: i64 = 30 * 60;

@@ -243,7 +243,7 @@ mod tests {
                 let pod = json!({"spec": {"containers": [container]}, "status": {"podIP": "10.0.0.1"}});
                 Arc::new(serde_json::from_value(pod).unwrap())
             };
-            of(&service, &Vec::from_iter((1..=60).map(pod)), &|_| None)
+            for_service(&service, &Vec::from_iter((1..=60).map(pod)), &|_| None)
         };
         let Backends {
             listed: alike,

@@ -8,10 +8,7 @@ use k8s_openapi::{
 };
 
 use super::revision;
-use crate::machinery::{
-    Object,
-    amounts::{Round, scaled},
-};
+use crate::machinery::amounts::{Round, scaled};
 
 /// Returns the desired replicas.
 pub fn replicas(deployment: &Deployment) -> i32 {

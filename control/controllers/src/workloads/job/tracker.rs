@@ -22,7 +22,7 @@ use skiff_objects::PodFacts as _;
 use tokio::time::Instant;
 
 use super::{backoff::Streak, pod};
-use crate::machinery::{Key, Object, cache::Cache, pods};
+use crate::machinery::{Key, Object, cache::Cache};
 
 /// The time for which successes gather after a count. Kubernetes' controller gathers all changes of pods for
 /// a second.

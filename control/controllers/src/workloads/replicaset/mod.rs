@@ -93,7 +93,7 @@ async fn reconcile<T: Replicated>(context: Arc<Context>, owner: Arc<T>) -> Outco
     }
     let victims = victims::<T>(client, &set, &active, plan.delete);
     writers::mark(client, &set, &victims).await?;
-    act(client, &owner, &set, plan, &victims).await
+    act(client, &*owner, &set, plan, &victims).await
 }
 
 /// Chooses the pods to delete. Only this needs whole pods.
