@@ -16,7 +16,7 @@ use skiff_api::{
     registry::{Change, DeleteOptions, Patch, PatchFormat, Preconditions, Propagation, Target},
 };
 use skiff_auth::User;
-use skiff_controllers::{Api, ApiError, Binding, PatchKind, ResourceKind, ResourceName, WatchEvent};
+use skiff_controllers::{Api, ApiError, Binding, ResourceKind, ResourceName, WatchEvent};
 use skiff_formats::json::text;
 use skiff_resources::{Part, Resource};
 use skiff_sleep_plan::{Questions, Reports, Transition, Workload, WorkloadRef};
@@ -228,22 +228,16 @@ impl Api for ControllerApi {
         namespace: &str,
         name: &str,
         subresource: &str,
-        kind: PatchKind,
         patch: &Value,
     ) -> Result<Bytes, ApiError> {
-        if let (Some(remote), PatchKind::Merge, "") = (self.remote(r), kind, subresource) {
+        if let (Some(remote), "") = (self.remote(r), subresource) {
             return self
                 .send(Method::PATCH, &remote, (namespace, name), Some(patch))
                 .await
                 .map(|object| object.to_string().into());
         }
-        let format = match kind {
-            PatchKind::Merge => PatchFormat::Merge,
-            PatchKind::Json => PatchFormat::Json,
-            PatchKind::Strategic => PatchFormat::Strategic,
-        };
         let patch = Patch {
-            format,
+            format: PatchFormat::Merge,
             body: patch.to_string().into(),
             force: false,
         };

@@ -53,7 +53,7 @@ impl Coverage {
         };
         // Records that cannot be read prove no backup, and neither does a schedule that has not run yet.
         let annotations = serde_json::from_value(metadata["annotations"].clone()).ok();
-        let status = annotations.and_then(|annotations| Status::of_volume(&node, &annotations).ok());
+        let status = annotations.and_then(|annotations| Status::from_annotations(&node, &annotations).ok());
         let status = status.filter(|status| status.placement.settings.backup_repository.is_some());
         let backed_up = status
             .as_ref()

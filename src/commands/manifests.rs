@@ -1,7 +1,7 @@
 //! `skiff manifests prune`.
 
 use anyhow::{Result, ensure};
-use skiff_manifests::prune::{Cluster, Prune, Verdict};
+use skiff_manifests::prune::{Cluster, Prune, PruneAction};
 
 use crate::{
     kubeconfig, manifests,
@@ -16,9 +16,9 @@ pub async fn prune(paths: &Paths, yes: bool) -> Result<()> {
     let mut due = Vec::new();
     for object in prune.candidates() {
         match cluster.judge(&object).await? {
-            Verdict::MayHoldData => say!("keeping {object}, which may hold data; delete it with kubectl"),
-            Verdict::Delete(deletion) => due.push((object, deletion)),
-            Verdict::Gone => {}
+            PruneAction::MayHoldData => say!("keeping {object}, which may hold data; delete it with kubectl"),
+            PruneAction::Delete(deletion) => due.push((object, deletion)),
+            PruneAction::Gone => {}
         }
     }
     if due.is_empty() {

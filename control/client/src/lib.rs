@@ -50,17 +50,6 @@ pub enum WatchEvent {
     Synced,
 }
 
-/// The format of a patch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PatchKind {
-    /// RFC 7386.
-    Merge,
-    /// RFC 6902.
-    Json,
-    /// Kubernetes' strategic merge.
-    Strategic,
-}
-
 /// The preconditions and options of a delete.
 #[derive(Clone, Debug, Default)]
 pub struct DeleteOptions {
@@ -107,14 +96,13 @@ pub trait Api: Send + Sync + 'static {
         subresource: &str,
         object: &Value,
     ) -> Result<Arc<Value>, ApiError>;
-    /// Patches an object or its subresource, and returns its JSON.
+    /// Applies a merge patch (RFC 7386) to an object or its subresource, and returns its JSON.
     async fn patch(
         &self,
         r: ResourceName<'_>,
         namespace: &str,
         name: &str,
         subresource: &str,
-        kind: PatchKind,
         patch: &Value,
     ) -> Result<Bytes, ApiError>;
     /// Deletes an object.

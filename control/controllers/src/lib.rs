@@ -23,7 +23,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::FutureExt as _;
 pub use skiff_control_client::{
-    Api, ApiError, Binding, DeleteOptions, PatchKind, ResourceKind, ResourceName, WatchEvent,
+    Api, ApiError, Binding, DeleteOptions, ResourceKind, ResourceName, WatchEvent,
 };
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

@@ -133,7 +133,7 @@ impl fmt::Display for Candidate {
 }
 
 /// The decision on a [`Candidate`].
-pub enum Verdict {
+pub enum PruneAction {
     /// The cluster no longer has the object.
     Gone,
     /// The object stays, because deleting it may delete data.
@@ -169,16 +169,16 @@ impl Cluster {
     ///
     /// # Errors
     /// `Request`.
-    pub async fn judge(&mut self, candidate: &Candidate) -> Result<Verdict, Error> {
+    pub async fn judge(&mut self, candidate: &Candidate) -> Result<PruneAction, Error> {
         let Candidate { uid, entry } = candidate;
         let found = entry.find(uid, &mut self.kinds).await;
         let Some(api) = found.map_err(|source| candidate.request_failed("look up", source))? else {
-            return Ok(Verdict::Gone);
+            return Ok(PruneAction::Gone);
         };
         if KEPT_KINDS.contains(&&*entry.key.kind) || self.claim_owners.contains(uid) {
-            return Ok(Verdict::MayHoldData);
+            return Ok(PruneAction::MayHoldData);
         }
-        Ok(Verdict::Delete(Box::new(Deletion {
+        Ok(PruneAction::Delete(Box::new(Deletion {
             candidate: candidate.clone(),
             api,
         })))

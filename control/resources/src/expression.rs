@@ -28,7 +28,7 @@ pub enum Usage {
 
 impl<'a> Scope<'a> {
     /// The scope of a policy's `spec`. That of a webhook is the default one.
-    pub fn of_policy(spec: &'a Value) -> Self {
+    pub fn for_policy(spec: &'a Value) -> Self {
         Self {
             has_params: has(spec, "paramKind"),
             variables: list(spec, "variables")

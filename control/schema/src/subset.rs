@@ -41,7 +41,7 @@ impl Subset {
 
     /// Returns a type as this subset has it. Decoding and patches with that type treat the absent fields as
     /// unknown.
-    pub fn of(&self, ty: Type) -> Type {
+    pub fn restrict(&self, ty: Type) -> Type {
         Type(self.copies.get(ty.0.name).copied().unwrap_or(ty.0))
     }
 

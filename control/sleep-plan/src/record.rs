@@ -91,7 +91,7 @@ pub struct PodSample {
 
 impl PodSample {
     /// Samples a Pod.
-    pub fn of(pod: &Value) -> Self {
+    pub fn from_pod(pod: &Value) -> Self {
         let mut ports = BTreeMap::new();
         for port in pod.pod_ports().filter(|port| port["protocol"] == "TCP") {
             if let (Some(name), Some(number)) = (port["name"].as_str(), port["containerPort"].as_i64()) {
@@ -168,7 +168,7 @@ mod tests {
             ],
         }});
         assert_eq!(
-            json!(PodSample::of(&pod).ports),
+            json!(PodSample::from_pod(&pod).ports),
             json!({"http": 80, "metrics": 90})
         );
     }

@@ -136,9 +136,9 @@ fn volume(case: &Case, claim: &Subject, report: &mut Report) {
     {
         status.note_nodes(|name| nodes.get("", name).map(|node| node.is_ready()));
     }
-    let inventory = Inventory::of(&status, Sight::Records);
+    let inventory = Inventory::new(&status, Sight::Records);
     let name = claim.object.key();
-    for problem in Summary::of(&inventory, &name, Timestamp::now()).problems {
+    for problem in Summary::new(&inventory, &name, Timestamp::now()).problems {
         match (problem.reason, inventory.verdict().remedy) {
             ("VolumeNodeDown", Remedy::Recover(copy)) if copy.kind == CopyKind::Standby => {
                 let why = format!(

@@ -13,7 +13,7 @@ use crate::{
 /// A source file that has one of these writes warnings or reports problems.
 const MARKS: [&str; 14] = [
     "Wait::new(",
-    "Wait::of_failure(",
+    "Wait::from_failure(",
     "Severity::Warning",
     "\"Warning\"",
     ".warn(",
@@ -22,7 +22,7 @@ const MARKS: [&str; 14] = [
     ".alert(",
     "Event::warning(",
     "Problem::new(",
-    "Problem::of(",
+    "Problem::for_object(",
     ".problem(",
     "report.add(",
     "report.add_reported(",

@@ -35,8 +35,8 @@ impl<'a> Claim<'a> {
         let now = Timestamp::now();
         Self {
             object,
-            summary: Summary::of(
-                &Inventory::of(&claim_status(object), Sight::Records),
+            summary: Summary::new(
+                &Inventory::new(&claim_status(object), Sight::Records),
                 &object.key(),
                 now,
             ),

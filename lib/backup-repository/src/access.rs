@@ -46,7 +46,7 @@ pub struct Grant {
     /// repository.
     pub scope: String,
     /// The name of the repository.
-    pub repository: Option<String>,
+    pub repository: String,
     /// The base of the repository.
     pub location: Location,
     /// The marker that the base must have.

@@ -99,7 +99,7 @@ pub struct Definition {
 
 impl Definition {
     /// Reads a Secret.
-    pub fn of_secret(secret: &Value) -> Result<Self, Error> {
+    pub fn from_secret(secret: &Value) -> Result<Self, Error> {
         let text = |value: &Value| String::from_utf8(BASE64_STANDARD.decode(value.as_str()?).ok()?).ok();
         let data = secret["data"].as_object().into_iter().flatten();
         let data: Option<_> = data

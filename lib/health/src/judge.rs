@@ -318,7 +318,7 @@ impl Findings {
     /// Adds those problems of a claim's summary that mean a copy is overdue.
     fn check_claim(&mut self, claim: &Claim, awaits_confirmation: bool, now: Timestamp) {
         let name = &claim.name;
-        let summary = Summary::of(&Inventory::of(&claim.status, Sight::Records), name, now);
+        let summary = Summary::new(&Inventory::new(&claim.status, Sight::Records), name, now);
         let has_failed = summary.problems.iter().any(|it| it.reason == "StandbyFailed");
         for problem in &summary.problems {
             let reason = match problem.reason {

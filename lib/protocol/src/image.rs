@@ -19,8 +19,6 @@ pub const IMAGES: &str = "/skiff/v1/images";
 pub const REGISTRY: &str = "/skiff/v1/registry";
 /// The response header of a manifest push that lists the nodes with a copy, separated by commas.
 pub const NODES_HEADER: &str = "skiff-nodes";
-/// The response header of a manifest push that counts the nodes whose release has no cluster images.
-pub const OUTDATED_HEADER: &str = "skiff-outdated-nodes";
 /// The media type of an OCI manifest.
 pub const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 /// The media type of an OCI index.

@@ -11,7 +11,7 @@ use crate::selector::Operator;
 /// `Gt` and `Lt` compare `actual` with the first of `values` as integers. An unknown operator matches
 /// nothing.
 pub fn requirement_matches(operator: &str, values: &[String], actual: Option<&str>) -> bool {
-    Operator::of_node_selector(operator).is_some_and(|operator| operator.holds(values, actual))
+    Operator::from_node_selector(operator).is_some_and(|operator| operator.holds(values, actual))
 }
 
 /// A taint of a node.

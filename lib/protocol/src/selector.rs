@@ -34,7 +34,7 @@ pub enum Operator {
 impl Operator {
     /// Parses the `operator` of a LabelSelector's expression.
     #[inline]
-    pub fn of_label_selector(name: &str) -> Option<Self> {
+    pub fn from_label_selector(name: &str) -> Option<Self> {
         match name {
             "In" => Some(Self::In),
             "NotIn" => Some(Self::NotIn),
@@ -46,11 +46,11 @@ impl Operator {
 
     /// Parses the `operator` of a NodeSelectorRequirement, which may also compare integers.
     #[inline]
-    pub fn of_node_selector(name: &str) -> Option<Self> {
+    pub fn from_node_selector(name: &str) -> Option<Self> {
         match name {
             "Gt" => Some(Self::GreaterThan),
             "Lt" => Some(Self::LessThan),
-            _ => Self::of_label_selector(name),
+            _ => Self::from_label_selector(name),
         }
     }
 
@@ -148,7 +148,7 @@ fn expression_holds<T>(operator: &str, values: &[T], label: Option<&str>) -> boo
 where
     [T]: Values,
 {
-    Operator::of_label_selector(operator).is_some_and(|operator| {
+    Operator::from_label_selector(operator).is_some_and(|operator| {
         let takes_values = matches!(operator, Operator::In | Operator::NotIn);
         takes_values != values.is_empty() && operator.holds(values, label)
     })

@@ -90,7 +90,7 @@ pub fn start_move(
 /// else.
 pub fn start_failover(status: &mut Status, id: Id, request: Option<Id>) -> Result<(), Refusal> {
     check_unfinished_move(status)?;
-    let inventory = Inventory::of(status, Sight::Records);
+    let inventory = Inventory::new(status, Sight::Records);
     let (standby, lost) = inventory.failover().ok_or(Refusal::NoStandby)?;
     if let Some(other) = lost.first() {
         return Err(Refusal::MayLose(other.name()));
@@ -113,7 +113,7 @@ pub fn start_takeover(
 ) -> Result<(), Refusal> {
     drop_dead_handover(status);
     check_unfinished_move(status)?;
-    if !Inventory::of(status, Sight::Records)
+    if !Inventory::new(status, Sight::Records)
         .copies
         .iter()
         .any(|known| known.node == node && known.id == copy)
@@ -188,7 +188,7 @@ pub fn start_recovery(status: &mut Status, to: &str, fill: Fill, abandons: &[Id]
 /// Refuses a recovery from the latest backup if a reachable node has a copy that this backup is not known to
 /// continue.
 pub fn check_backup_is_newest(status: &Status) -> Result<(), Refusal> {
-    let inventory = Inventory::of(status, Sight::Records);
+    let inventory = Inventory::new(status, Sight::Records);
     let mut copies = inventory.copies.iter();
     let on_node = copies.find(|copy| copy.kind != CopyKind::Backup && inventory.is_reachable(copy));
     match (inventory.verdict().remedy, on_node) {
@@ -200,7 +200,7 @@ pub fn check_backup_is_newest(status: &Status) -> Result<(), Refusal> {
 
 /// Whether the owner has reported a volume whose verdict is healthy.
 pub fn is_intact(status: &Status) -> bool {
-    let inventory = Inventory::of(status, Sight::Records);
+    let inventory = Inventory::new(status, Sight::Records);
     inventory.volume().is_some() && inventory.verdict().state == State::Healthy
 }
 
@@ -236,7 +236,7 @@ fn end_failed_rollback(status: &mut Status) {
     let Some(failure) = failure.filter(|failure| failure.id == fill.id && failure.is_permanent) else {
         return;
     };
-    let has_volume = Inventory::of(status, Sight::Records).volume().is_some();
+    let has_volume = Inventory::new(status, Sight::Records).volume().is_some();
     if fill.replaces && has_volume && !report.is_unreadable {
         status.placement.answer = Some(Answer {
             request: status.placement.handled,
@@ -257,7 +257,7 @@ fn abandon(status: &mut Status, abandons: &[Id]) {
     // An unfinished recovery has given up the earlier owner's writes. Its own node may have a directory that
     // no user was shown.
     let mut own = None;
-    if status.placement.fill.is_none() && Inventory::of(status, Sight::Records).may_be_written() {
+    if status.placement.fill.is_none() && Inventory::new(status, Sight::Records).may_be_written() {
         own = status.lineage().map(|lineage| lineage.incarnation);
     }
     let abandoning = &mut status.placement.abandoning;

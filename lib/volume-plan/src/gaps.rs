@@ -91,7 +91,7 @@ mod tests {
         let status = serde_json::from_value(status).unwrap();
         let mut restores = Restores::default();
         restores.add(GAP);
-        restores.settle("n/c", &Inventory::of(&status, Sight::Records));
+        restores.settle("n/c", &Inventory::new(&status, Sight::Records));
         assert_eq!(restores.gaps_of("n/other"), [GAP]);
         restores.gaps_of("n/c").is_empty()
     }

@@ -91,12 +91,12 @@ pub struct DiskSpace {
 /// The eviction thresholds of a node, which buffered bodies must stay clear of.
 pub trait DiskFloor: std::fmt::Debug + Send + Sync + 'static {
     /// Returns the free space below which the node evicts pods, on a file system of this `size`.
-    fn of(&self, size: DiskSpace) -> DiskSpace;
+    fn for_size(&self, size: DiskSpace) -> DiskSpace;
 }
 
 /// A floor that is the same for every file system.
 impl DiskFloor for DiskSpace {
-    fn of(&self, _: DiskSpace) -> DiskSpace {
+    fn for_size(&self, _: DiskSpace) -> DiskSpace {
         *self
     }
 }

@@ -360,7 +360,7 @@ impl ImageStore {
 
     /// Keeps the images with these names from garbage collection while the result lives. Skips absent and
     /// invalid names.
-    pub fn hold_all(&self, references: &[String]) -> Result<Vec<Image>, Error> {
+    pub fn lease_all(&self, references: &[String]) -> Result<Vec<Image>, Error> {
         let index = Index::read(&self.inner.config.dir)?;
         let found: BTreeMap<_, _> = references
             .iter()

@@ -368,7 +368,7 @@ mod tests {
         );
         assert!(held.layers[0].join("file").exists());
         drop(held);
-        let held = store.hold_all(&["not a name", "absent", "r.test/a:1"].map(String::from));
+        let held = store.lease_all(&["not a name", "absent", "r.test/a:1"].map(String::from));
         assert_eq!(
             store
                 .free(u64::MAX, SystemTime::now(), &Survey::default())

@@ -123,9 +123,9 @@ fn configuration(pod: &Pod, container: &Container, args: Vec<String>, env: Vec<S
     let binds = mounts.map(|mount| Bind {
         source: "/volume".into(),
         target: mount.mount_path.clone(),
-        access: Access::of(mount),
+        access: Access::from_mount(mount),
         recursive: true,
-        propagation: Propagation::of(mount),
+        propagation: Propagation::from_mount(mount),
         restrictions: Vec::new(),
     });
     spec::spec(&spec::Input {

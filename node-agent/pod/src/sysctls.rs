@@ -15,7 +15,7 @@ const MAX_PING_GROUP: u32 = u32::MAX - 1;
 /// for a pod that names groups.
 pub(crate) fn for_sandbox(pod: &Pod) -> Vec<(String, String)> {
     let mut all = Vec::new();
-    for sysctl in sysctls::from_pod(pod).filter(|sysctl| !sysctl.is_of_interfaces()) {
+    for sysctl in sysctls::from_pod(pod).filter(|sysctl| !sysctl.configures_interfaces()) {
         let value = match parse_range(&sysctl.value) {
             Some(asked) if sysctl.name == PING_GROUPS => {
                 // A new network namespace has an empty range already, and its usual spelling `1 0` needs a

@@ -30,7 +30,7 @@ impl SystemPods {
         let images = pod
             .init_and_main_containers()
             .map(|container| container.image.as_deref().unwrap_or_default());
-        let Some(part) = Part::of(namespace(pod), images) else {
+        let Some(part) = Part::from_images(namespace(pod), images) else {
             self.retain(|other| other != uid(pod));
             return false;
         };

@@ -107,7 +107,7 @@ impl Context {
     pub async fn read(&self, name: &str) -> Result<(PersistentVolume, Status), Error> {
         let object = tokio::time::timeout(API_TIMEOUT, self.api().get(name)).await??;
         let owner = object.labels().get(NODE_LABEL).ok_or(Error::NoOwner)?;
-        let status = Status::of_volume(owner, object.annotations())?;
+        let status = Status::from_annotations(owner, object.annotations())?;
         Ok((object, status))
     }
 

@@ -2,10 +2,8 @@
 
 use std::borrow::Cow;
 
-use k8s_openapi::api::core::v1::{
-    Container, ContainerPort, ContainerStatus, Pod, PodSecurityContext, PodStatus, Volume,
-};
-use skiff_objects::{ContainerFacts as _, PodFacts as _};
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodSecurityContext, PodStatus, Volume};
+use skiff_objects::ContainerFacts as _;
 
 /// The role of a container in its pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,17 +28,6 @@ pub fn containers(pod: &Pod) -> Vec<(Kind, Container)> {
 /// Yields all containers of a pod in order, with their roles, and copies only the ephemeral ones.
 pub fn each_container(pod: &Pod) -> impl Iterator<Item = (Kind, Cow<'_, Container>)> {
     containers_named(pod, |_| true)
-}
-
-/// Returns the init containers and then the main containers of a pod, without the ephemeral ones.
-pub fn init_and_main(pod: &Pod) -> impl Iterator<Item = &Container> {
-    pod.init_and_main_containers()
-}
-
-/// Returns the ports of a pod's main containers and then of its sidecars. Those of other init containers do
-/// not count.
-pub fn ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
-    pod.pod_ports()
 }
 
 /// Returns one container of a pod with its role, and copies no other.
@@ -94,21 +81,6 @@ pub fn name(pod: &Pod) -> &str {
 /// Returns the pod's UID.
 pub fn uid(pod: &Pod) -> &str {
     pod.metadata.uid.as_deref().unwrap_or_default()
-}
-
-/// Returns the status of a pod whose phase in the API is terminal. That phase never changes, whatever is
-/// observed later.
-pub fn ended(pod: &Pod) -> Option<&PodStatus> {
-    if pod.has_ended() {
-        pod.status.as_ref()
-    } else {
-        None
-    }
-}
-
-/// Whether the pod uses the host's network.
-pub fn host_network(pod: &Pod) -> bool {
-    pod.uses_host_network()
 }
 
 /// Returns the volumes in the pod's spec.

@@ -2,8 +2,6 @@
 
 use k8s_openapi::api::core::v1::Pod;
 
-pub use self::from_pod as of;
-
 /// A sysctl that a pod sets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sysctl {
@@ -21,7 +19,7 @@ impl Sysctl {
 
     /// Whether the sysctl configures interfaces. Such a sysctl is set once `eth0` exists, as under a CNI
     /// plugin.
-    pub fn is_of_interfaces(&self) -> bool {
+    pub fn configures_interfaces(&self) -> bool {
         let parts: Vec<&str> = self.name.split('.').collect();
         matches!(parts[..], ["net", "ipv4" | "ipv6", "conf" | "neigh", ..])
     }
@@ -63,7 +61,7 @@ mod tests {
 
     #[test]
     fn both_spellings_lead_to_the_same_file() {
-        for (name, path, is_of_interfaces) in [
+        for (name, path, configures_interfaces) in [
             ("net.core.somaxconn", Some("core/somaxconn"), false),
             ("net/core/somaxconn", Some("core/somaxconn"), false),
             (
@@ -88,7 +86,7 @@ mod tests {
             let pod: Pod = from_value(json!({"spec": spec})).unwrap();
             let sysctl = from_pod(&pod).next().unwrap();
             assert_eq!(sysctl.network_path().as_deref(), path, "{name}");
-            assert_eq!(sysctl.is_of_interfaces(), is_of_interfaces, "{name}");
+            assert_eq!(sysctl.configures_interfaces(), configures_interfaces, "{name}");
         }
     }
 }

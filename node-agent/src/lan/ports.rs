@@ -81,7 +81,7 @@ impl Publisher {
             is_local_only: false,
             registry_services: self.config.registries.services.clone(),
         };
-        let own = ports::of_programs(&self.config.loopback_ports, &self.config.registries.addresses);
+        let own = ports::for_programs(&self.config.loopback_ports, &self.config.registries.addresses);
         let ports = Arc::new(Ports::open(self.config.holders_file.clone(), policy, own));
         proxy.set_guard(Arc::clone(&ports) as _);
         let mut published = BTreeSet::<String>::new();
@@ -99,7 +99,8 @@ impl Publisher {
                 let balancers = balancers(&current, &nodes);
                 wanted.extend(for_kind_network(&self.config, &current, &nodes, &balancers));
                 let faults = balancers.iter().flat_map(|(service, balancer)| {
-                    let problem = |fault: &String| Problem::of(*service, "FailedToListen", fault.clone());
+                    let problem =
+                        |fault: &String| Problem::for_object(*service, "FailedToListen", fault.clone());
                     balancer.faults.iter().map(problem)
                 });
                 problems.set::<Service>("balancers", FINDER, Vec::from_iter(faults));
@@ -153,17 +154,18 @@ impl Publisher {
             match owner {
                 Owner::Service(kind, service) => {
                     errors.push(format!("{kind}: {failure}"));
-                    service_problems.push(Problem::of(service, "FailedToListen", message));
+                    service_problems.push(Problem::for_object(service, "FailedToListen", message));
                 }
                 Owner::Balancer(service) => {
                     let message = format!("{message}; the cluster's pods still reach that port");
-                    service_problems.push(Problem::of(service, "FailedToListen", message));
+                    service_problems.push(Problem::for_object(service, "FailedToListen", message));
                 }
                 Owner::Layout => errors.push(format!("mapped port: {failure}")),
                 Owner::Ingresses => {
                     errors.push(format!("Ingress: {failure}"));
-                    let problem =
-                        |ingress: &Arc<Ingress>| Problem::of(&**ingress, "FailedToListen", message.clone());
+                    let problem = |ingress: &Arc<Ingress>| {
+                        Problem::for_object(&**ingress, "FailedToListen", message.clone())
+                    };
                     ingress_problems.extend(demand.ingresses.iter().map(problem));
                 }
             }
@@ -184,7 +186,7 @@ fn claim(ports: &Ports, wanted: &[Publication<'_>], published: &BTreeSet<String>
         .collect();
     for Publication { service, role, .. } in wanted {
         let owner = owner_of(&service.name);
-        let mut own = Claim::of_host_ports(*role, service);
+        let mut own = Claim::for_host_ports(*role, service);
         let has_nodes = service.ports.iter().any(|port| !port.backends.is_empty());
         own.retain(|claim| has_nodes || ports.holds(owner, claim));
         claims.entry(owner).or_default().extend(own);

@@ -188,7 +188,7 @@ fn free_space(
 ) -> Result<(), (&'static str, String)> {
     let failed = |message| ("ImageGCFailed", message);
     // Holding the images protects them from removal, so nothing is removed if they cannot be held.
-    let hold = |names| store.hold_all(names).map_err(|error| failed(chain(&error)));
+    let hold = |names| store.lease_all(names).map_err(|error| failed(chain(&error)));
     let used = hold(pod_images)?;
     // The images of sleeping Services are held but not noted as used, which would make them too young to
     // remove under disk pressure.

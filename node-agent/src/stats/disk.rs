@@ -158,8 +158,8 @@ fn claims(claim_stats: &Stats, pod: &Pod, now: Timestamp) -> Vec<Value> {
         };
         let namespace = pod::namespace(pod);
         let sample = match &claim {
-            Some(claim) => claim_stats.of_claim(namespace, claim)?,
-            None => claim_stats.of_inline(pod::uid(pod), &volume.name)?,
+            Some(claim) => claim_stats.for_claim(namespace, claim)?,
+            None => claim_stats.for_inline(pod::uid(pod), &volume.name)?,
         };
         let mut stats = json!({
             "name": volume.name,

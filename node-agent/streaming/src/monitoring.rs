@@ -40,7 +40,7 @@ pub enum Report {
 
 impl Report {
     /// Returns the report that a URI names.
-    pub fn of(uri: &Uri) -> Option<Self> {
+    pub fn from_uri(uri: &Uri) -> Option<Self> {
         let path = query::unescape(uri.path());
         let query = Query::parse(uri.query().unwrap_or_default());
         Some(match path.strip_suffix('/').unwrap_or(&path) {
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn only_the_monitoring_paths_are_reports() {
-        let parse = |uri| Report::of(&Uri::from_static(uri));
+        let parse = |uri| Report::from_uri(&Uri::from_static(uri));
         let usage = |format| Some(Report::Usage(format));
         assert_eq!(parse("/stats/summary/"), usage(UsageFormat::Summary));
         assert_eq!(

@@ -62,7 +62,7 @@ impl Problem {
     }
 
     /// Describes a fault of a namespaced object.
-    pub fn of(object: &impl ResourceExt, reason: &'static str, message: String) -> Self {
+    pub fn for_object(object: &impl ResourceExt, reason: &'static str, message: String) -> Self {
         let namespace = object.namespace().unwrap_or_default();
         let uid = object.uid().unwrap_or_default();
         Self::new(&namespace, &object.name_any(), &uid, reason, message)

@@ -38,7 +38,7 @@ pub(crate) fn open(context: &Arc<Context>, pod: &Arc<Pod>, ip: PodAddress) -> Op
     let invalid = invalid_host_ips(pod)
         .chain(excess_host_ips(pod))
         .take(MAX_PROBLEMS);
-    let invalid = invalid.map(|message| Problem::of(&**pod, "FailedHostPort", message));
+    let invalid = invalid.map(|message| Problem::for_object(&**pod, "FailedHostPort", message));
     context
         .problems
         .set::<Pod>(&spec_source(pod), Finder::Node, invalid);
@@ -61,7 +61,7 @@ pub(crate) fn open(context: &Arc<Context>, pod: &Arc<Pod>, ip: PodAddress) -> Op
 
 pub(crate) fn claim<'a>(ports: &Ports, services: impl IntoIterator<Item = &'a Service>) {
     for service in services {
-        ports.claim(&service.name, Claim::of_host_ports(Role::HostPort, service));
+        ports.claim(&service.name, Claim::for_host_ports(Role::HostPort, service));
     }
 }
 
@@ -103,7 +103,7 @@ fn report(context: &Context, pod: &Pod, failures: Vec<String>) {
     let problems = failures
         .into_iter()
         .take(MAX_PROBLEMS)
-        .map(|message| Problem::of(pod, "FailedHostPort", message));
+        .map(|message| Problem::for_object(pod, "FailedHostPort", message));
     context.problems.set::<Pod>(uid(pod), Finder::Node, problems);
 }
 

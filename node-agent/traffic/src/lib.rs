@@ -244,9 +244,9 @@ impl Traffic {
     /// retries.
     pub async fn attach(&self, pod: &Pod, netns: OwnedFd, is_new: bool) -> Result<PodAddress, AttachError> {
         let mut own = OwnSysctls::default();
-        for sysctl in sysctls::of(pod) {
+        for sysctl in sysctls::from_pod(pod) {
             match sysctl.network_path() {
-                Some(path) if sysctl.is_of_interfaces() => own.of_interfaces.push((path, sysctl.value)),
+                Some(path) if sysctl.configures_interfaces() => own.of_interfaces.push((path, sysctl.value)),
                 path => own.already_set.extend(path),
             }
         }
@@ -404,7 +404,7 @@ impl Traffic {
     }
 
     /// Keeps the Services that have this pod and port as an endpoint awake, until the result is dropped.
-    pub fn visit_pod(&self, namespace: &str, pod: &str, port: u16) -> Vec<ActivityGuard> {
+    pub fn keep_pod_awake(&self, namespace: &str, pod: &str, port: u16) -> Vec<ActivityGuard> {
         self.services.sleepers.keep_awake(namespace, pod, port)
     }
 

@@ -18,7 +18,7 @@ pub enum Access {
 impl Access {
     /// Returns the access that `mount` requests. All supported kernels have recursive read-only mounts, so
     /// `IfPossible` means `Enabled`. Source: Kubernetes, "Volumes", recursive read-only mounts.
-    pub fn of(mount: &VolumeMount) -> Self {
+    pub fn from_mount(mount: &VolumeMount) -> Self {
         match (mount.read_only, mount.recursive_read_only.as_deref()) {
             (Some(true), Some("Enabled" | "IfPossible")) => Self::ReadAll,
             (Some(true), _) => Self::Read,
@@ -40,7 +40,7 @@ pub enum Propagation {
 
 impl Propagation {
     /// Returns the propagation that `mount` requests.
-    pub fn of(mount: &VolumeMount) -> Self {
+    pub fn from_mount(mount: &VolumeMount) -> Self {
         match mount.mount_propagation.as_deref() {
             Some("HostToContainer") => Self::HostToContainer,
             Some("Bidirectional") => Self::Bidirectional,

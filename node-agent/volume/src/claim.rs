@@ -120,7 +120,7 @@ async fn mount(
 /// containers from starting, so it is reported and left out.
 fn usable_group(request: &Request<'_>, volume: &PersistentVolume) -> Option<u32> {
     let gid = annotations::group(volume)?;
-    let ranges = IdRanges::of(request.pod, request.context.config.rootless);
+    let ranges = IdRanges::for_pod(request.pod, request.context.config.rootless);
     if let Err(error) = ranges.check(0, [gid]) {
         let message = format!(
             "The annotation {} of PersistentVolume {} has no effect: {error}",

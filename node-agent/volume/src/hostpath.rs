@@ -107,7 +107,7 @@ pub fn closed_folder(path: &Path) -> Option<Error> {
         return None;
     }
     let folder = highest.parent()?.canonicalize().ok()?;
-    let user = HostIds::of(0, 0)?.user;
+    let user = HostIds::read(0, 0)?.user;
     let command = format!("sudo setfacl -m u:{user}:x {}", path_word(&folder)?);
     Some(Error::ClosedFolder { folder, command })
 }

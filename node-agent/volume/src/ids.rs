@@ -45,7 +45,7 @@ pub struct IdRanges {
 
 impl IdRanges {
     /// Reads the ID maps that apply to `pod` on a node that is `rootless` or not.
-    pub fn of(pod: &Pod, rootless: bool) -> Self {
+    pub fn for_pod(pod: &Pod, rootless: bool) -> Self {
         let own_namespace = pod::own_users(pod) && !rootless;
         let read = |path| {
             if own_namespace {
@@ -110,7 +110,7 @@ pub struct HostIds {
 
 impl HostIds {
     /// Translates the IDs with the agent's maps. Returns `None` if a map lacks its ID or cannot be read.
-    pub fn of(uid: u32, gid: u32) -> Option<Self> {
+    pub fn read(uid: u32, gid: u32) -> Option<Self> {
         Some(Self {
             user: outside(&fs::read_to_string(UID_MAP).ok()?, uid)?,
             group: outside(&fs::read_to_string(GID_MAP).ok()?, gid)?,

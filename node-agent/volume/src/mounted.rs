@@ -97,7 +97,7 @@ impl Mounted {
                 volume: mount.name.clone(),
                 top: self.paths.path_on_host(&volume.path)?,
                 sub_path: path::relative(&sub_path(mount, env).ok()?),
-                is_writable: Access::of(mount) == Access::Write && !volume.read_only,
+                is_writable: Access::from_mount(mount) == Access::Write && !volume.read_only,
                 is_claim: volume.origin == Origin::ClaimedHostPath,
             })
         };
@@ -135,7 +135,7 @@ impl Mounted {
                 .any(|sub| !sub.is_empty());
             !has_sub_path
                 && mount.read_only != Some(true)
-                && Propagation::of(mount) == Propagation::Bidirectional
+                && Propagation::from_mount(mount) == Propagation::Bidirectional
         };
         let below = Path::new(&inner.mount_path)
             .strip_prefix(&outer.mount_path)
@@ -172,7 +172,7 @@ impl Mounted {
                 sub = String::new();
             }
         }
-        let propagation = match Propagation::of(wanted) {
+        let propagation = match Propagation::from_mount(wanted) {
             Propagation::Bidirectional => None,
             Propagation::HostToContainer => Some(MountPropagationFlags::DOWNSTREAM),
             Propagation::None => Some(MountPropagationFlags::PRIVATE),
@@ -249,7 +249,7 @@ pub fn binds(
         .collect();
     for (index, wanted) in mounts.iter().enumerate() {
         let volume = mounted.volume(&wanted.name)?;
-        if Propagation::of(wanted) == Propagation::Bidirectional
+        if Propagation::from_mount(wanted) == Propagation::Bidirectional
             && mounts
                 .iter()
                 .any(|outer| mounted.repeats(wanted, outer) == Some(true))
@@ -277,13 +277,13 @@ pub fn binds(
             binds.push(Bind {
                 source: part.source.clone(),
                 target,
-                access: match Access::of(wanted) {
+                access: match Access::from_mount(wanted) {
                     Access::Write if is_read_only => Access::Read,
                     asked => asked,
                 },
                 recursive: true,
                 restrictions: restrictions.clone(),
-                propagation: match Propagation::of(wanted) {
+                propagation: match Propagation::from_mount(wanted) {
                     Propagation::Bidirectional if has_inner(part, &parts) => Propagation::HostToContainer,
                     asked => asked,
                 },

@@ -66,7 +66,7 @@ pub(super) async fn collect(
         .filter_map(|file| file.owner)
         .collect::<BTreeSet<_>>()
     {
-        IdRanges::of(pod, context.config.rootless)
+        IdRanges::for_pod(pod, context.config.rootless)
             .check_user(owner)
             .map_err(Error::Owner)?;
     }
@@ -114,7 +114,7 @@ async fn credential<'a>(
 fn credential_ownership(ownership: Ownership, context: &Context, pod: &Pod) -> Ownership {
     // A user that is out of range is reported when its container is created.
     let user = sole_user(pod).filter(|uid| {
-        IdRanges::of(pod, context.config.rootless)
+        IdRanges::for_pod(pod, context.config.rootless)
             .check_user(*uid)
             .is_ok()
     });

@@ -51,7 +51,7 @@ impl Request<'_> {
             .init_and_main_containers()
             .flat_map(|container| container.volume_mounts.iter().flatten())
             .any(|mount| {
-                mount.name == self.volume.name && Propagation::of(mount) == Propagation::Bidirectional
+                mount.name == self.volume.name && Propagation::from_mount(mount) == Propagation::Bidirectional
             })
     }
 

@@ -88,12 +88,12 @@ fn disk_paths(dirs: &PodDirs, pod: &Pod) -> Vec<PathBuf> {
 
 /// Measures a pod's ephemeral storage. Blocks.
 pub fn on_disk(dirs: &PodDirs, pod: &Pod) -> Usage {
-    Usage::of(disk_paths(dirs, pod))
+    Usage::measure(disk_paths(dirs, pod))
 }
 
 /// Measures a pod's memory-backed emptyDir volumes and its `/dev/shm`. Blocks.
 pub fn in_memory(dirs: &PodDirs, pod: &Pod) -> Usage {
-    Usage::of(memory_paths(dirs, pod))
+    Usage::measure(memory_paths(dirs, pod))
 }
 
 /// Returns the mount points of a pod's memory-backed emptyDir volumes and of its `/dev/shm`.
@@ -160,7 +160,7 @@ fn limits(dirs: &PodDirs, pod: &Pod) -> Vec<Limit> {
 fn exceeded(limits: &[Limit]) -> Option<String> {
     let over = limits
         .iter()
-        .find(|limit| Usage::of(&limit.paths).bytes > limit.limit.unsigned_abs());
+        .find(|limit| Usage::measure(&limit.paths).bytes > limit.limit.unsigned_abs());
     over.map(|limit| limit.message.clone())
 }
 
@@ -190,7 +190,7 @@ impl Usage {
     }
 
     /// Adds up the directories that exist. Blocks.
-    pub fn of(dirs: impl IntoIterator<Item = impl AsRef<Path>>) -> Self {
+    pub fn measure(dirs: impl IntoIterator<Item = impl AsRef<Path>>) -> Self {
         let each = dirs
             .into_iter()
             // A directory that cannot be measured counts as empty, so that no pod is evicted for it.

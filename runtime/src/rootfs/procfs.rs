@@ -11,7 +11,7 @@ use std::{
 };
 
 use rustix::fs::OFlags;
-use skiff_sys::path::{Kind, make_in_root, make_without_symlinks, open_straight};
+use skiff_sys::path::{Kind, make_in_root, make_without_symlinks, open_without_symlinks};
 
 use super::{Root, fd_path};
 use crate::error::invalid;
@@ -72,7 +72,7 @@ impl Root<'_> {
         if destination.components().any(|c| c == Component::ParentDir) {
             return Ok(None);
         }
-        let open = || open_straight(self.fd.as_fd(), destination, OFlags::PATH);
+        let open = || open_without_symlinks(self.fd.as_fd(), destination, OFlags::PATH);
         let fd = match open() {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 let made = match kind {

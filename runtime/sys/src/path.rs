@@ -43,7 +43,7 @@ fn open(
 ///
 /// # Errors
 /// As [`open_in_root`], and `ELOOP` for a link.
-pub fn open_straight(root: BorrowedFd<'_>, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
+pub fn open_without_symlinks(root: BorrowedFd<'_>, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
     open(root, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)
 }
 
@@ -64,9 +64,9 @@ pub fn symlink_free_directory(path: &Path) -> Option<PathBuf> {
 /// has no symlinks; `None` otherwise.
 pub fn make_without_symlinks(root: BorrowedFd<'_>, path: &Path) -> Option<OwnedFd> {
     let name = path.file_name()?;
-    let parent = open_straight(root, path.parent()?, OFlags::PATH | OFlags::DIRECTORY).ok()?;
+    let parent = open_without_symlinks(root, path.parent()?, OFlags::PATH | OFlags::DIRECTORY).ok()?;
     rustix::fs::mkdirat(&parent, name, Mode::from_raw_mode(0o755)).ok()?;
-    open_straight(parent.as_fd(), Path::new(name), OFlags::PATH).ok()
+    open_without_symlinks(parent.as_fd(), Path::new(name), OFlags::PATH).ok()
 }
 
 /// The type of the last component that [`make_in_root`] creates.

@@ -141,7 +141,7 @@ pub async fn find(api: &Connection, repository: &str, namespace: &str, claim: &s
         // It also stays if the server is of release 0.5.0, which does not say whose the backups are.
         if !listing.owners.is_empty()
             && let Ok(secret) = repository::secret(api, &name).await
-            && let Ok(definition) = Definition::of_secret(&secret)
+            && let Ok(definition) = Definition::from_secret(&secret)
             && matches!(&definition.location, Location::Directory(path) if path.exists())
         {
             listing.problems.retain(|(other, _)| *other != name);

@@ -114,7 +114,7 @@ impl Claim {
 
     /// Fails with the verdict's advice if the records show that the claim's data cannot be used.
     pub fn check_data(&self) -> Result<()> {
-        let inventory = Inventory::of(&self.status, Sight::Records);
+        let inventory = Inventory::new(&self.status, Sight::Records);
         match advise(&inventory, &self.to_string(), Timestamp::now()) {
             Some(problem) if inventory.verdict().state != State::Unknown => {
                 bail!("{self}: {}", problem.message)

@@ -99,9 +99,9 @@ pub async fn fail_over(api: &Connection, args: &ClaimArgs, yes: bool) -> Result<
             data_of(seal.time)
         );
         let backups = sources::list_backups(api, &claim, sources::SHORT_LISTING).await;
-        let inventory = Inventory::of(status, Sight::Listing(&backups));
+        let inventory = Inventory::new(status, Sight::Listing(&backups));
         check_standby_is_newest(&inventory, &claim)?;
-        let problems = Summary::of(&inventory, &claim.to_string(), Timestamp::now()).problems;
+        let problems = Summary::new(&inventory, &claim.to_string(), Timestamp::now()).problems;
         // The owner's absence is the reason for the failover.
         let is_owner_absent = inventory.unknown_node(&status.owner).is_some();
         let is_news = |reason| !(is_owner_absent && matches!(reason, "VolumeNodeDown" | "VolumeMissing"));

@@ -126,7 +126,7 @@ async fn ask_sources(api: &Connection, claim: &mut Claim) -> Result<(Backups, Id
 /// Prints the inventory of a claim, and returns the request that uses the right copy. `None` if the volume
 /// needs no recovery.
 fn plan(claim: &Claim, sight: Sight<'_>, args: &RecoverVolumeArgs) -> Result<Option<Action>> {
-    let inventory = Inventory::of(&claim.status, sight);
+    let inventory = Inventory::new(&claim.status, sight);
     let owner = printable(&claim.status.owner);
     let now = Timestamp::now();
     for source in inventory.unsearched() {

@@ -23,7 +23,7 @@ pub async fn run(api: &Connection, command: &RepositoryCommand) -> Result<()> {
         RepositoryCommand::Add(args) => add(api, args).await,
         RepositoryCommand::Init { name } => {
             let secret = secret(api, name).await?;
-            let id = initialize(Definition::of_secret(&secret)?).await?;
+            let id = initialize(Definition::from_secret(&secret)?).await?;
             let patch = json!({"metadata": {"resourceVersion": secret["metadata"]["resourceVersion"]}, "stringData": {key::ID: id}});
             api.send(Method::PATCH, &path(name), &patch).await.map(drop)
         }
@@ -123,7 +123,7 @@ async fn list(api: &Connection) -> Result<()> {
             .as_str()
             .and_then(|name| name.strip_prefix(SECRET_PREFIX))
         {
-            let (namespaces, location) = match Definition::of_secret(secret) {
+            let (namespaces, location) = match Definition::from_secret(secret) {
                 Ok(Definition { id: None, .. }) => (
                     "-".into(),
                     format!("unusable until {}", remedy!("volume repository init {name}")),

@@ -131,7 +131,7 @@ fn choose<'a>(listing: &'a Listing, id: Option<&str>, original: Option<&Claim>) 
     let no_records = Status::default();
     let status = original.map_or(&no_records, |claim| &claim.status);
     let backups = listing.held(original.map_or("", |claim| claim.text("spec.volumeName")));
-    let inventory = Inventory::of(status, Sight::Listing(&backups));
+    let inventory = Inventory::new(status, Sight::Listing(&backups));
 
     let latest = inventory.latest_backup(Scope::Name, Timestamp::now())?;
     if original.is_some()

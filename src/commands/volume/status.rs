@@ -45,13 +45,13 @@ pub struct VolumeDescription {
 
 impl VolumeDescription {
     fn from_claim(claim: &Claim, sight: Sight<'_>) -> Self {
-        let inventory = Inventory::of(&claim.status, sight);
+        let inventory = Inventory::new(&claim.status, sight);
         Self {
             claim: claim.to_string(),
             former_claim: None,
             volume: claim.text("spec.volumeName").into(),
             phase: claim.text("status.phase").into(),
-            summary: Summary::of(&inventory, &claim.to_string(), Timestamp::now()),
+            summary: Summary::new(&inventory, &claim.to_string(), Timestamp::now()),
         }
     }
 
@@ -72,7 +72,7 @@ impl VolumeDescription {
         }
         // A volume without annotations is not of the built-in provisioner.
         let annotations = serde_json::from_value(metadata["annotations"].clone()).ok()?;
-        let status = Status::of_volume(metadata["labels"][NODE_LABEL].as_str()?, &annotations);
+        let status = Status::from_annotations(metadata["labels"][NODE_LABEL].as_str()?, &annotations);
         let invalid = status.as_ref().err().map(|error| Problem {
             reason: "InvalidRecord",
             message: error.to_string(),
@@ -89,8 +89,8 @@ impl VolumeDescription {
         let reference = &volume["spec"]["claimRef"];
         let names = reference["namespace"].as_str().zip(reference["name"].as_str());
         let claim = names.map(|(namespace, name)| format!("{namespace}/{name}"));
-        let inventory = Inventory::of(&status, Sight::Records);
-        let mut summary = Summary::of(&inventory, claim.as_deref().unwrap_or_default(), Timestamp::now());
+        let inventory = Inventory::new(&status, Sight::Records);
+        let mut summary = Summary::new(&inventory, claim.as_deref().unwrap_or_default(), Timestamp::now());
         summary.problems.extend(invalid);
         let phase = volume["status"]["phase"].as_str()?;
         let (claim, former_claim) = if matches!(phase, "Bound" | "Pending") {

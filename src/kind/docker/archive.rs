@@ -17,7 +17,7 @@ use rustix::{
     io::Errno,
 };
 use skiff_image::tar_reader::{Dialect, Entry, Reader};
-use skiff_sys::path::open_straight;
+use skiff_sys::path::open_without_symlinks;
 use tar::{Builder, EntryType};
 
 use crate::paths::if_present;
@@ -118,7 +118,7 @@ impl Unpacker<'_> {
         }
         // A directory gets its mode last, because the mode may forbid writing.
         for (path, entry) in directories.iter().rev() {
-            let dir = open_straight(root.as_fd(), path, OFlags::DIRECTORY)?;
+            let dir = open_without_symlinks(root.as_fd(), path, OFlags::DIRECTORY)?;
             self.set_attributes(&dir.into(), entry)
                 .with_context(|| format!("write {path:?}"))?;
         }
@@ -211,7 +211,7 @@ fn open_parent<'a>(root: &OwnedFd, path: &'a Path) -> Result<(OwnedFd, &'a OsStr
     let mut dir = root.try_clone()?;
     for name in names {
         match rustix::fs::mkdirat(&dir, name, Mode::from_raw_mode(0o755)) {
-            Ok(()) | Err(Errno::EXIST) => dir = open_straight(dir.as_fd(), name.as_ref(), DIRECTORY)?,
+            Ok(()) | Err(Errno::EXIST) => dir = open_without_symlinks(dir.as_fd(), name.as_ref(), DIRECTORY)?,
             Err(error) => return Err(error.into()),
         }
     }

@@ -75,7 +75,6 @@ ENTRIES = [
     Entry(BOTH, "main link eth0 tx_queue_len", "0", "1000", "The link keeps the kernel's default. It has no queue either way."),
     Entry(BOTH, "main sysctl net/ipv4/tcp_congestion_control", ANY, "reno", "Reno is the fastest on links without loss."),
     Entry(BOTH, "main sysctl net/ipv6/conf/(default|eth0)/disable_ipv6", "0", "1", "A pod without an IPv6 address has no link-local one either."),
-    Entry(BOTH, "main sysctl net/ipv[46]/(tcp_fwmark_accept|fwmark_reflect)", "0", "1", "The proxy of release 0.3.0 needs these after a rollback."),
     # Signals
     Entry(BOTH, "end main is killed", r"2\.\d", r"1\.\d|0\.9", ONE_SECOND, "grace-[01]|forced"),
     Entry(BOTH, "(stop|end) pre-stop (starts|is killed)", ABSENT, NUMBER, "A hook gets its second after a failed probe too, not only at a deletion.",

@@ -8,14 +8,10 @@ type Connection = tokio::io::DuplexStream;
 
 use skiff_netns_proxy::remote::RemoteStream as _;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Join, duplex, join, sink},
+    io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, join, sink},
     sync::mpsc,
 };
 use wire::{Purpose, Request, Stream, Wire};
-
-impl Wire for Connection {}
-
-impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire for Join<R, W> {}
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| check(data));
 

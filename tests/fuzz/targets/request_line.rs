@@ -5,7 +5,7 @@
 #[expect(dead_code, reason = "the scanner uses only the test for title case")]
 #[path = "../../../netns-proxy/ingress/src/headers.rs"]
 mod headers;
-#[path = "../../../netns-proxy/ingress/src/front/request_line.rs"]
+#[path = "../../../netns-proxy/ingress/src/downstream/request_line.rs"]
 mod request_line;
 
 /// Stands in for the Ingress's module, which `headers` names.

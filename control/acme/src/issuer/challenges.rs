@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use skiff_control_client::{Api, ApiError, PatchKind, ResourceName};
+use skiff_control_client::{Api, ApiError, ResourceName};
 use skiff_formats::json::entries;
 use skiff_objects::Conditions as _;
 use skiff_protocol::gateway::{REPORT_ANNOTATION, Report};
@@ -49,7 +49,7 @@ pub async fn namespaces(api: &dyn Api) -> Result<Vec<String>, ApiError> {
 
 async fn set(api: &dyn Api, namespace: &str, answers: Option<&str>) -> Result<(), ApiError> {
     let patch = json!({"data": {namespace: answers}});
-    api.patch(CONFIG_MAPS, NAMESPACE, CONFIG_MAP, "", PatchKind::Merge, &patch)
+    api.patch(CONFIG_MAPS, NAMESPACE, CONFIG_MAP, "", &patch)
         .await
         .map(drop)
 }

@@ -66,7 +66,7 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), S
             if runs(Plugin::CertificateSubjectRestriction)
                 && signer == CLIENT_SIGNER
                 // Validation refuses a request that does not parse.
-                && Request::of(object).is_ok_and(|request| request.is_in("system:masters")) =>
+                && Request::from_object(object).is_ok_and(|request| request.is_in("system:masters")) =>
         {
             return refuse(format!(
                 "use of {signer} signer with system:masters group is not allowed"

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use skiff_protocol::names::load_balancer::DISABLED_MARKER;
-use skiff_resources::gaps::{self, Verdict};
+use skiff_resources::gaps::{self, Handling};
 
 use super::attributes::Attributes;
 use crate::{
@@ -18,10 +18,10 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<Vec<S
         if finding.is_of_load_balancer && is_load_balancer_disabled(attributes) {
             continue;
         }
-        match finding.verdict {
-            Verdict::Refused => errors.push(forbidden_field(&finding.field, finding.message)),
-            Verdict::Warned if finding.field.is_empty() => warnings.push(finding.message),
-            Verdict::Warned => warnings.push(format!("{}: {}", finding.field, finding.message)),
+        match finding.handling {
+            Handling::Refused => errors.push(forbidden_field(&finding.field, finding.message)),
+            Handling::Warned if finding.field.is_empty() => warnings.push(finding.message),
+            Handling::Warned => warnings.push(format!("{}: {}", finding.field, finding.message)),
         }
     }
     if errors.is_empty() {

@@ -44,7 +44,7 @@ pub(super) fn is_served(storage: &Storage, class: Option<&str>) -> Result<bool, 
     let row = storage.built_in(GROUP, "ingressclasses")?;
     // An unreadable class is left out, as it is from the lists that the nodes read.
     let classes = storage.all(row, "")?;
-    let classes: Vec<_> = classes.iter().map(|class| Class::of(class)).collect();
+    let classes: Vec<_> = classes.iter().map(|class| Class::from_object(class)).collect();
     Ok(is_built_in(class, &classes))
 }
 

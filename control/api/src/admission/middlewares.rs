@@ -45,7 +45,7 @@ impl Lookup for StoredMiddlewares<'_> {
             .iter()
             .filter(move |(id, namespace, _)| id == wanted && namespace == scope)
             .map(|(_, namespace, entry)| match self.storage.parse(entry) {
-                Ok(object) => Middleware::of(namespace, &object["spec"]),
+                Ok(object) => Middleware::parse(namespace, &object["spec"]),
                 Err(_) => Middleware::Unsupported,
             })
     }

@@ -48,7 +48,7 @@ pub(super) fn check(attributes: &Attributes<'_>, new: &Value) -> Result<Vec<Stri
     let Some(namespace) = storage.try_peek("", "namespaces", "", meta::namespace(new))? else {
         return Ok(Vec::new());
     };
-    let (policy, _) = Policy::of(&namespace);
+    let (policy, _) = Policy::from_namespace(&namespace);
     if let Some(broken) = violations(storage, &policy.audit, pod) {
         ctx.annotations
             .add(VIOLATIONS_KEY, &format!("would violate {broken}"));
@@ -99,8 +99,8 @@ fn check_namespace(
     new: &Value,
     old: Option<&Value>,
 ) -> Result<Vec<String>, Status> {
-    let (policy, errors) = Policy::of(new);
-    let (before, known) = old.map_or_else(|| (policy, Vec::new()), Policy::of);
+    let (policy, errors) = Policy::from_namespace(new);
+    let (before, known) = old.map_or_else(|| (policy, Vec::new()), Policy::from_namespace);
     // Labels that were already invalid do not block other changes.
     if !errors.is_empty() && errors != known {
         return Err(Status::invalid(resource, meta::name(new), &errors));

@@ -15,7 +15,7 @@ use crate::{status::Status, storage::meta};
 /// Returns the part for which a pod with this spec stands.
 pub(crate) fn part_of(namespace: &str, spec: &Value) -> Option<Part> {
     let containers = containers::init_and_main(spec);
-    Part::of(namespace, containers.map(|container| text(container, "image")))
+    Part::from_images(namespace, containers.map(|container| text(container, "image")))
 }
 
 /// Refuses a container that cannot run in a system pod, or returns a warning about a write without effect.

@@ -62,7 +62,7 @@ impl Emulation {
             }
         }
         for row in &mut resources {
-            let ty = row.schema.ty().map(|ty| known.of(ty));
+            let ty = row.schema.ty().map(|ty| known.restrict(ty));
             if ty != row.schema.ty() {
                 Arc::make_mut(row).schema = Schema::BuiltIn(ty);
             }

@@ -25,7 +25,7 @@ fn fields_in(types: &Subset) -> BTreeSet<(&'static str, &'static str)> {
     let kinds = skiff_resources::table().iter().filter_map(|row| row.schema.ty());
     let mut fields = BTreeSet::new();
     for ty in kinds.chain(others) {
-        collect(types.of(ty), &mut fields);
+        collect(types.restrict(ty), &mut fields);
     }
     fields
 }

@@ -144,7 +144,7 @@ async fn access(
     let settings = Settings::texts(&setting);
     response::json(&Grant {
         scope,
-        repository: Some(name),
+        repository: name,
         location,
         marker: root.marker(),
         key: root.claim_key(&dir),
@@ -247,7 +247,7 @@ fn definition(app: &App, name: &str, namespace: &str) -> Result<Definition, Stat
         let message = format!("there is no backup repository {name:?}; see `skiff volume repository`");
         return Err(Status::new(422, "Invalid", message));
     };
-    let definition = Definition::of_secret(&secret).map_err(|error| unusable(name, &error))?;
+    let definition = Definition::from_secret(&secret).map_err(|error| unusable(name, &error))?;
     if !namespace.is_empty() && !definition.admits(namespace) {
         let message = format!("namespace {namespace} may not use backup repository {name}");
         return Err(Status::denied(message));

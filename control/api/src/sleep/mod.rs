@@ -10,7 +10,7 @@ use http::{Method, Response};
 use serde_json::Value;
 use skiff_auth::User;
 use skiff_formats::json::text;
-use skiff_protocol::sleep::{Demand, Reason, Settings, Verdict};
+use skiff_protocol::sleep::{Demand, DemandResponse, Reason, Settings};
 use skiff_resources::validate::names;
 use skiff_sleep_plan::{RECORD, Record, Transition, on_demand};
 
@@ -65,11 +65,11 @@ async fn wake(
     namespace: &str,
     name: &str,
     client: Option<Client<'_>>,
-) -> Result<Verdict, Status> {
+) -> Result<DemandResponse, Status> {
     for _ in 0..ATTEMPTS {
         registry.fresh(None).await?;
         let Some(service) = registry.try_peek("", "services", namespace, name)? else {
-            return Ok(Verdict::Unavailable {
+            return Ok(DemandResponse::Unavailable {
                 message: "the Service does not exist".into(),
             });
         };
@@ -80,16 +80,16 @@ async fn wake(
             reason,
             Some(Reason::WakeFailed | Reason::Stopped | Reason::Unsupported)
         ) {
-            return Ok(Verdict::Unavailable {
+            return Ok(DemandResponse::Unavailable {
                 message: text(state, "message").into(),
             });
         }
         // An invalid record names nothing to wake. The policies are then checked against the running pods.
         let record = annotation(&service, RECORD).and_then(|json| serde_json::from_str::<Record>(json).ok());
         if let Some(client) = client
-            && let Some(verdict) = policy::objection(registry, &service, record.as_ref(), client)?
+            && let Some(response) = policy::objection(registry, &service, record.as_ref(), client)?
         {
-            return Ok(verdict);
+            return Ok(response);
         }
         let Some((reason, record)) = reason.zip(record) else {
             break;
@@ -111,7 +111,7 @@ async fn wake(
             done => return done,
         }
     }
-    Ok(Verdict::Hold)
+    Ok(DemandResponse::Hold)
 }
 
 /// Commits a wake under the sleep controller's name, so that admission sees one user whether this server or
@@ -119,20 +119,24 @@ async fn wake(
 ///
 /// If the replicas cannot be restored in time, the Service still becomes Waking. The controller then retries,
 /// and records a failure in an event.
-async fn commit(registry: &Registry, namespace: &str, mut transition: Transition) -> Result<Verdict, Status> {
+async fn commit(
+    registry: &Registry,
+    namespace: &str,
+    mut transition: Transition,
+) -> Result<DemandResponse, Status> {
     let user = User::authenticated(
         "system:serviceaccount:kube-system:sleep-controller",
         &["system:serviceaccounts", "system:serviceaccounts:kube-system"],
     );
     let ctx = RequestContext::internal(user, "kube-controller-manager");
-    let mut verdict = Verdict::Hold;
+    let mut response = DemandResponse::Hold;
     if !transition.restore.is_empty() {
         let restoring = registry.commit_sleep(&ctx, namespace, &transition);
         match tokio::time::timeout(RESTORE_TIMEOUT, restoring).await {
-            Ok(Ok(_)) => return Ok(verdict),
+            Ok(Ok(_)) => return Ok(response),
             Ok(Err(status)) if status.code == 409 => return Err(status),
             Ok(Err(status)) if status.code < 500 => {
-                verdict = Verdict::Unavailable {
+                response = DemandResponse::Unavailable {
                     message: status.message,
                 }
             }
@@ -142,7 +146,7 @@ async fn commit(registry: &Registry, namespace: &str, mut transition: Transition
         transition.restore.clear();
     }
     registry.commit_sleep(&ctx, namespace, &transition).await?;
-    Ok(verdict)
+    Ok(response)
 }
 
 /// Returns a ready pod for `services/proxy`. Wakes a sleeping Service, and waits up to its wake timeout.
@@ -162,8 +166,8 @@ pub(crate) async fn endpoint(
         if found.is_ok() || !may_wake || tokio::time::Instant::now() >= deadline {
             return found;
         }
-        let verdict = wake(registry, meta::namespace(service), meta::name(service), None).await?;
-        if verdict != Verdict::Hold {
+        let response = wake(registry, meta::namespace(service), meta::name(service), None).await?;
+        if response != DemandResponse::Hold {
             return found;
         }
         tokio::time::sleep(PROXY_INTERVAL).await;

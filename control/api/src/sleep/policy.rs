@@ -9,7 +9,7 @@ use skiff_formats::json::{entries, list};
 use skiff_objects::PodFacts as _;
 use skiff_protocol::{
     ingress::identity::{Identity, STAND_INS},
-    sleep::{Settings, Verdict},
+    sleep::{DemandResponse, Settings},
 };
 use skiff_resources::{
     kinds::ingress::{Class, is_built_in},
@@ -35,13 +35,13 @@ pub(super) struct Client<'a> {
     pub(super) port: u16,
 }
 
-/// Returns the verdict for a client that must not wake the Service. An unreadable policy is an error.
+/// Returns the response for a client that must not wake the Service. An unreadable policy is an error.
 pub(super) fn objection(
     storage: &Storage,
     service: &Value,
     record: Option<&Record>,
     client: Client<'_>,
-) -> Result<Option<Verdict>, Status> {
+) -> Result<Option<DemandResponse>, Status> {
     let monitors = Settings::parse(|key| annotation(service, key)).0.monitors;
     let port = list(service, "spec.ports")
         .iter()
@@ -49,10 +49,10 @@ pub(super) fn objection(
     let proxy = Identity::at(client.address);
     // The proxy has already left out the monitors among its own clients.
     if proxy.is_none() && monitors.has_client(client.address, None) {
-        return Ok(Some(Verdict::Denied));
+        return Ok(Some(DemandResponse::Denied));
     }
     let Some(port) = port else {
-        return Ok(Some(Verdict::Denied));
+        return Ok(Some(DemandResponse::Denied));
     };
     if monitors.namespaces.is_empty() && storage.store().count(&policy_prefix(None)) == 0 {
         return Ok(None);
@@ -65,7 +65,7 @@ pub(super) fn objection(
     )?;
     if let Some(identity) = proxy {
         let is_admitted = samples.is_empty() || admits_proxy(storage, identity, &scope, &samples, port)?;
-        return Ok((!is_admitted).then_some(Verdict::Denied));
+        return Ok((!is_admitted).then_some(DemandResponse::Denied));
     }
     let is_allowed = |pod: Option<Arc<Value>>| {
         let namespace = pod.as_deref().map(meta::namespace);
@@ -101,9 +101,9 @@ pub(super) fn objection(
         .collect::<Result<_, Status>>()?;
     Ok(match (allowed.contains(&true), allowed.contains(&false)) {
         (true, false) => None,
-        // The verdict depends on which pod the client is, and the node will ask again.
-        (true, true) => Some(Verdict::Hold),
-        (false, _) => Some(Verdict::Denied),
+        // The response depends on which pod the client is, and the node will ask again.
+        (true, true) => Some(DemandResponse::Hold),
+        (false, _) => Some(DemandResponse::Denied),
     })
 }
 
@@ -121,7 +121,7 @@ fn admits_proxy(
     }
     let resource = storage.built_in("networking.k8s.io", "ingressclasses")?;
     let classes = storage.all(resource, "")?;
-    let classes = Vec::from_iter(classes.iter().map(|class| Class::of(class)));
+    let classes = Vec::from_iter(classes.iter().map(|class| Class::from_object(class)));
     Ok(samples.iter().any(|sample| {
         let facts = ProxyFacts {
             namespaces: &namespaces,
@@ -149,7 +149,7 @@ fn running_pods(storage: &Storage, service: &Value) -> Result<Vec<PodSample>, St
         .containing(pods, meta::namespace(service), &label)?
         .filter(|pod| selector.matches(pod));
     Ok(selected
-        .map(|pod| PodSample::of(&pod))
+        .map(|pod| PodSample::from_pod(&pod))
         .filter(|pod| !pod.addresses.is_empty())
         .collect())
 }

@@ -218,7 +218,10 @@ impl Graph for Storage {
         };
         let stored = entries("ingressclasses", None);
         let readable: Vec<_> = stored.iter().filter_map(|entry| self.parse(entry).ok()).collect();
-        let classes: Vec<_> = readable.iter().map(|class| ingress::Class::of(class)).collect();
+        let classes: Vec<_> = readable
+            .iter()
+            .map(|class| ingress::Class::from_object(class))
+            .collect();
         // An unreadable class may be the default, or own an alias. While there is one, only an Ingress that
         // names a readable class is known to be served by the nodes.
         let is_served = |named: Option<&str>| {

@@ -9,7 +9,7 @@ use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Time};
 use serde_json::{Map, Value, json, value::RawValue};
 
 use super::{Cached, Caches, Clock, Object, Recorder, Severity, events::About, resource_of, seconds};
-use crate::{Api, ApiError, DeleteOptions, PatchKind, ResourceKind, ResourceName};
+use crate::{Api, ApiError, DeleteOptions, ResourceKind, ResourceName};
 
 /// A write or live read that failed, or an object that can't be read.
 #[derive(Debug, thiserror::Error)]
@@ -141,7 +141,7 @@ impl Client {
         let name = old.name();
         let patched = self
             .api
-            .patch(resource, namespace, name, subresource, PatchKind::Merge, &patch)
+            .patch(resource, namespace, name, subresource, &patch)
             .await;
         match patched {
             Ok(json) => self.take::<T>(json).map(Some),
@@ -254,11 +254,7 @@ impl Client {
         name: &str,
         patch: &Value,
     ) -> Result<(), Error> {
-        match self
-            .api
-            .patch(resource, namespace, name, "", PatchKind::Merge, patch)
-            .await
-        {
+        match self.api.patch(resource, namespace, name, "", patch).await {
             Err(error) if error.code != 404 => Err(api_error("patch", resource, namespace, name)(error)),
             _ => Ok(()),
         }

@@ -13,7 +13,7 @@ use skiff_protocol::events::{Destination, EventQueue, Occurrence, Severity, Writ
 use skiff_tasks::shares::{Losses, Reservation};
 
 use super::{Client, Clock, Object, resource_of, seconds, waits::Waits};
-use crate::{Api, ApiError, PatchKind};
+use crate::{Api, ApiError};
 
 /// The unwritten Events of a namespace at which the scheduler waits. It allows several full calls of bind.
 const MAX_LAG: usize = 2048;
@@ -152,9 +152,7 @@ impl Destination for QueuedEvent {
         let namespace = namespace_of(&self.about);
         let patch =
             json!({"count": write.count, "lastTimestamp": seconds(write.last), "message": write.message});
-        let patched = self
-            .api
-            .patch(resource, namespace, &write.name, "", PatchKind::Merge, &patch);
+        let patched = self.api.patch(resource, namespace, &write.name, "", &patch);
         patched.await.map(drop).map_err(write_error)
     }
 }

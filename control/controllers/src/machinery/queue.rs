@@ -12,7 +12,7 @@ use std::{
 
 use parking_lot::Mutex;
 use rand::RngExt;
-use skiff_tasks::shares::{Limits, Turns};
+use skiff_tasks::shares::{FairQueue, Limits};
 use tokio::{sync::Notify, time::Instant};
 
 use super::{Key, metrics::QueueMetrics, runner::RESYNC};
@@ -71,7 +71,7 @@ pub struct Queue<K> {
 
 struct State<K> {
     /// With the time at which each was queued.
-    ready: Turns<(K, Instant)>,
+    ready: FairQueue<(K, Instant)>,
     queued: HashSet<K>,
     /// The running keys, each with the tenant whose worker it holds.
     active: HashMap<K, Arc<str>>,
@@ -94,7 +94,7 @@ impl<K: QueueKey> Default for Queue<K> {
     fn default() -> Self {
         Self {
             state: Mutex::new(State {
-                ready: Turns::new(Limits::new(usize::MAX)),
+                ready: FairQueue::new(Limits::new(usize::MAX)),
                 queued: HashSet::new(),
                 active: HashMap::new(),
                 dirty: HashSet::new(),

@@ -104,7 +104,7 @@ async fn release(client: &Client, queue: &Queue<Key>, range: &ServiceCIDR) -> Ou
     {
         let message = "Services still have cluster IPs in this range; delete them";
         set_ready(client, range, "False", TERMINATING, message).await?;
-        let wait = Wait::of_deletion(&format!(
+        let wait = Wait::for_deletion(&format!(
             "the Service {service}, whose cluster IP is in this range"
         ));
         client.note_wait(queue, &range.key(), range, Some(wait));

@@ -100,7 +100,7 @@ impl<'a> PodDrivers<'a> {
         };
         let attached = attachments.iter().filter_map(|key| {
             let attachment = self.caches.attachments.get_key(key)?;
-            VolumeId::of(
+            VolumeId::from_volume(
                 &*self
                     .caches
                     .volumes
@@ -117,7 +117,7 @@ impl<'a> PodDrivers<'a> {
 fn volume_id(caches: &Caches, namespace: &str, claim: &str) -> Option<VolumeId> {
     let claim = caches.claims.get(namespace, claim)?;
     if let Some(volume) = caches.volumes.get("", matching::volume_name(&claim)) {
-        return VolumeId::of(&volume);
+        return VolumeId::from_volume(&volume);
     }
     let class = matching::class_named(caches, matching::claim_class(&claim))?;
     // Provisioners that are not CSI drivers, skiff's among them, have a slash in their name, which a driver

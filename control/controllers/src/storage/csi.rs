@@ -19,7 +19,7 @@ pub struct VolumeId {
 
 impl VolumeId {
     /// Returns the ID of a CSI volume, or `None` for a volume of another type.
-    pub fn of(volume: &PersistentVolume) -> Option<Self> {
+    pub fn from_volume(volume: &PersistentVolume) -> Option<Self> {
         let source = volume.spec.as_ref()?.csi.as_ref()?;
         Some(Self {
             driver: source.driver.clone(),

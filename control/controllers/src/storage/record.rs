@@ -301,7 +301,7 @@ pub fn withdraw_volume_orders(volume: &mut Annotations, claim: &Annotations, has
     if !has_orders {
         return;
     }
-    let Ok(mut status) = Status::of_volume("", volume) else {
+    let Ok(mut status) = Status::from_annotations("", volume) else {
         return;
     };
     let withdrawn = |request| Answer {

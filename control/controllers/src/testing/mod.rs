@@ -29,7 +29,7 @@ use skiff_sleep_plan::{Questions, Reports, Transition, Workload, WorkloadRef};
 use tokio::sync::{mpsc, watch};
 
 use crate::{
-    Api, ApiError, Binding, DeleteOptions, PatchKind, ResourceKind, ResourceName, WatchEvent,
+    Api, ApiError, Binding, DeleteOptions, ResourceKind, ResourceName, WatchEvent,
     machinery::{Clock, Object, resource_of},
 };
 
@@ -478,13 +478,11 @@ impl Api for MemoryApi {
         namespace: &str,
         name: &str,
         subresource: &str,
-        kind: PatchKind,
         patch: &Value,
     ) -> Result<bytes::Bytes, ApiError> {
         let r = leak(r);
         self.admit(r, namespace, name).await;
         self.spend()?;
-        assert_eq!(kind, PatchKind::Merge);
         let mut state = self.state.lock();
         let Some((_, old)) = state.objects.get(&path(r, namespace, name)).cloned() else {
             return Err(error(

@@ -35,7 +35,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Gap> {
 
 /// The answer to a write that uses a gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum Handling {
     /// The write succeeds with a warning.
     Warned,
     /// The write fails. This is the verdict on a restriction that skiff cannot enforce.
@@ -44,7 +44,7 @@ pub enum Verdict {
 
 /// A part of the API that skiff does not carry out. Start from [`Gap::WARNED`] or [`Gap::REFUSED`].
 pub(crate) struct Gap {
-    pub(crate) verdict: Verdict,
+    pub(crate) handling: Handling,
     /// The places at which an object uses the gap.
     pub(crate) subjects: &'static [Subject],
     /// Limits the gap to some uses of its subjects. Without a condition, every value that is not empty
@@ -67,7 +67,7 @@ pub(crate) struct Gap {
 
 impl Gap {
     const WARNED: Self = Self {
-        verdict: Verdict::Warned,
+        handling: Handling::Warned,
         subjects: &[],
         condition: None,
         effect: "",
@@ -77,7 +77,7 @@ impl Gap {
     };
 
     const REFUSED: Self = Self {
-        verdict: Verdict::Refused,
+        handling: Handling::Refused,
         ..Self::WARNED
     };
 }

@@ -9,7 +9,7 @@ use std::{
 use serde_json::Value;
 use skiff_schema::{Container, Member, Type};
 
-use super::{Gap, Subject, Verdict};
+use super::{Gap, Handling, Subject};
 use crate::{
     Resource,
     validate::Path,
@@ -21,7 +21,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// Whether the write gets a warning or fails.
-    pub verdict: Verdict,
+    pub handling: Handling,
     /// The path of the field. It is empty if the whole object has no effect.
     pub field: String,
     /// The effect and the remedy.
@@ -47,9 +47,9 @@ pub fn find(resource: &Resource, object: &Value, old: Option<&Value>) -> Vec<Fin
     let mut refusals = 0;
     plan.visit(&Path::root(""), object, &mut |gap, path, value| {
         // The two verdicts are counted apart, so that many warnings cannot hide a refusal.
-        let count = match gap.verdict {
-            Verdict::Warned => &mut warnings,
-            Verdict::Refused => &mut refusals,
+        let count = match gap.handling {
+            Handling::Warned => &mut warnings,
+            Handling::Refused => &mut refusals,
         };
         if *count == MAX_WARNINGS || stored.contains(&identity(gap, path, value)) {
             return;
@@ -61,7 +61,7 @@ pub fn find(resource: &Resource, object: &Value, old: Option<&Value>) -> Vec<Fin
             String::new()
         };
         found.push(Finding {
-            verdict: gap.verdict,
+            handling: gap.handling,
             field: path.to_string(),
             message: format!("{kind}{}; {}", gap.effect, gap.remedy),
             is_of_load_balancer: gap.is_of_load_balancer,

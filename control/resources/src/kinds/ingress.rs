@@ -43,7 +43,7 @@ pub struct Class<'a> {
 
 impl<'a> Class<'a> {
     /// Reads an IngressClass.
-    pub fn of(class: &'a Value) -> Self {
+    pub fn from_object(class: &'a Value) -> Self {
         Self {
             name: text(class, "metadata.name"),
             fields: rules::Class::new(class["spec"]["controller"].as_str(), |key| {

@@ -52,7 +52,7 @@ const LATEST: &str = "latest";
 impl Policy {
     /// Reads the labels of a namespace, and returns their errors too. An unknown level is enforced as the
     /// strictest one.
-    pub fn of(namespace: &Value) -> (Self, Vec<FieldError>) {
+    pub fn from_namespace(namespace: &Value) -> (Self, Vec<FieldError>) {
         let mut errors = Errors::new();
         let mut standard = |mode, otherwise| {
             let level = read(&mut errors, namespace, mode, level, otherwise);

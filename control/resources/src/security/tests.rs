@@ -211,8 +211,8 @@ fn a_standard_has_the_rules_of_its_version() {
 
 #[test]
 fn labels_name_levels_and_versions() {
-    let labelled = |labels: Value| Policy::of(&json!({"metadata": {"labels": labels}}));
-    let (policy, errors) = Policy::of(&json!({"metadata": {}}));
+    let labelled = |labels: Value| Policy::from_namespace(&json!({"metadata": {"labels": labels}}));
+    let (policy, errors) = Policy::from_namespace(&json!({"metadata": {}}));
     assert_eq!((policy.enforce.level, errors), (Level::Privileged, vec![]));
     let (policy, errors) = labelled(json!({
         "pod-security.kubernetes.io/enforce": "baseline",

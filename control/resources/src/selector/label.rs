@@ -151,7 +151,7 @@ impl LabelSelector {
         }
         for expression in value::list(selector, "matchExpressions") {
             let name = value::text(expression, "operator");
-            let operator = Operator::of_label_selector(name)
+            let operator = Operator::from_label_selector(name)
                 .ok_or_else(|| SelectorError(format!("{name:?} is not a valid label selector operator")))?;
             let values = value::list(expression, "values")
                 .iter()

@@ -154,7 +154,10 @@ fn is_checked(case: &Case, route: &Subject, service: &Value) -> bool {
 /// Returns whether the nodes serve an IngressClass, or `None` if the classes cannot be read.
 fn serves_class(case: &Case, named: Option<&str>) -> Option<bool> {
     let classes = case.evidence.list(&INGRESS_CLASSES, "")?;
-    Some(is_built_in(named, &Vec::from_iter(classes.iter().map(Class::of))))
+    Some(is_built_in(
+        named,
+        &Vec::from_iter(classes.iter().map(Class::from_object)),
+    ))
 }
 
 /// Returns one pod of each controller behind a Service. Without pods, as during sleep, returns the templates.

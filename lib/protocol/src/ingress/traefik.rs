@@ -90,7 +90,7 @@ pub fn namespace_id(namespace: &str) -> String {
 
 impl Middleware {
     /// Reads the `spec` of a Middleware in `namespace`. Traefik refuses one that has several types.
-    pub fn of(namespace: &str, spec: &Value) -> Self {
+    pub fn parse(namespace: &str, spec: &Value) -> Self {
         let mut types = spec.as_object().into_iter().flatten();
         let known = match (types.next(), types.next()) {
             (Some((name, settings)), None) if name == "redirectScheme" => {
@@ -239,7 +239,7 @@ mod tests {
             self.0.as_object().unwrap().iter().filter_map(move |(key, spec)| {
                 let (namespace, name) = key.split_once('/')?;
                 let is_wanted = id(namespace, name) == wanted && scope == namespace;
-                is_wanted.then(|| Middleware::of(namespace, spec))
+                is_wanted.then(|| Middleware::parse(namespace, spec))
             })
         }
 

@@ -38,7 +38,7 @@ impl Part {
 
     /// Returns the part for which a pod with containers of these images stands. Anyone may name such an
     /// image, so it counts only in the part's own namespace.
-    pub fn of<'a>(namespace: &str, images: impl IntoIterator<Item = &'a str>) -> Option<Self> {
+    pub fn from_images<'a>(namespace: &str, images: impl IntoIterator<Item = &'a str>) -> Option<Self> {
         let mut images = images.into_iter();
         let (Some(image), None) = (images.next(), images.next()) else {
             return None;
@@ -103,11 +103,17 @@ mod tests {
     fn an_image_marks_a_pod_only_alone_and_in_the_namespace_of_its_part() {
         for part in Part::OF_SERVER.into_iter().chain(Part::OF_AGENT) {
             let image = part.image();
-            assert_eq!(Part::of(part.namespace(), [image.as_str()]), Some(part));
-            assert_eq!(Part::of("default", [image.as_str()]), None);
-            assert_eq!(Part::of(part.namespace(), [image.as_str(), "sidecar"]), None);
+            assert_eq!(Part::from_images(part.namespace(), [image.as_str()]), Some(part));
+            assert_eq!(Part::from_images("default", [image.as_str()]), None);
+            assert_eq!(
+                Part::from_images(part.namespace(), [image.as_str(), "sidecar"]),
+                None
+            );
         }
         let image = Part::Etcd.image();
-        assert_eq!(Part::of(Part::Provisioner.namespace(), [image.as_str()]), None);
+        assert_eq!(
+            Part::from_images(Part::Provisioner.namespace(), [image.as_str()]),
+            None
+        );
     }
 }

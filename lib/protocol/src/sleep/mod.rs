@@ -33,7 +33,7 @@ pub const CONDITION: &str = "skiff.dev/Sleeping";
 /// Annotation of an EndpointSlice whose endpoints are withdrawn: the ID of that attempt to sleep.
 pub const WITHDRAWAL: &str = "skiff.dev/withdrawal";
 
-/// The path on a server to which a node posts a [`Demand`]. The response is a [`Verdict`].
+/// The path on a server to which a node posts a [`Demand`]. The response is a [`DemandResponse`].
 pub const WAKE_PATH: &str = "/skiff/v1/wake";
 /// The path on a node to which the leader posts a list of Service UIDs. The response maps each to its
 /// [`Activity`]. A missing Service is not idle.
@@ -57,7 +57,7 @@ pub struct Demand {
 /// The response to a [`Demand`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "verdict")]
-pub enum Verdict {
+pub enum DemandResponse {
     /// The workloads are awake or waking. The node holds the client, and repeats the demand while it waits.
     Hold,
     /// A NetworkPolicy denies the client, or it is an excluded monitor. Nothing was woken.

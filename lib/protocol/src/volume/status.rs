@@ -71,7 +71,10 @@ pub enum Relative {
 impl Status {
     /// Reads the annotations of a PersistentVolume. An invalid report counts as none, which permits no
     /// deletion, and its node writes it again. The API server refuses such a report from a node.
-    pub fn of_volume(owner: &str, annotations: &BTreeMap<String, String>) -> Result<Self, InvalidRecord> {
+    pub fn from_annotations(
+        owner: &str,
+        annotations: &BTreeMap<String, String>,
+    ) -> Result<Self, InvalidRecord> {
         let report = |key: &String| {
             Some((
                 key.strip_prefix(REPORT_PREFIX)?.to_owned(),

@@ -6,13 +6,13 @@ use futures::{StreamExt as _, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::shares::{Limits, Turns};
+use crate::shares::{FairQueue, Limits};
 
-/// A queue with one consumer, which serves tenants by the rule of [`Turns`]. A flood costs only its own
+/// A queue with one consumer, which serves tenants by the rule of [`FairQueue`]. A flood costs only its own
 /// tenant's items.
 #[derive(Debug)]
 pub struct Backlog<T> {
-    turns: Mutex<Turns<T>>,
+    queue: Mutex<FairQueue<T>>,
     capacity: usize,
     pushed: Notify,
 }
@@ -21,7 +21,7 @@ impl<T> Backlog<T> {
     /// Creates a queue in which at most `capacity` items wait.
     pub fn new(capacity: usize, limits: Limits) -> Self {
         Self {
-            turns: Mutex::new(Turns::new(limits)),
+            queue: Mutex::new(FairQueue::new(limits)),
             capacity,
             pushed: Notify::new(),
         }
@@ -30,11 +30,11 @@ impl<T> Backlog<T> {
     /// Queues an item, and never waits. A full queue drops the newest item of the tenant that has the most,
     /// and returns that item.
     pub fn push(&self, tenant: &str, item: T) -> Option<T> {
-        let mut turns = self.turns.lock();
-        turns.push(tenant, item);
+        let mut queue = self.queue.lock();
+        queue.push(tenant, item);
         self.pushed.notify_one();
-        if turns.waiting() > self.capacity {
-            return turns.shed();
+        if queue.waiting() > self.capacity {
+            return queue.shed();
         }
         None
     }
@@ -51,13 +51,13 @@ impl<T> Backlog<T> {
                 });
             }
             tokio::select! {
-                Some(tenant) = running.next() => self.turns.lock().finish(&tenant),
+                Some(tenant) = running.next() => self.queue.lock().finish(&tenant),
                 () = self.pushed.notified() => {}
             }
         }
     }
 
     fn start(&self) -> Option<(Arc<str>, T)> {
-        self.turns.lock().start()
+        self.queue.lock().start()
     }
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::shares::{Limits, Ticket, Turns};
+use crate::shares::{FairQueue, Limits, Ticket};
 
-type Waiters = Turns<oneshot::Sender<()>>;
+type Waiters = FairQueue<oneshot::Sender<()>>;
 
-/// Grants permits by the rule of [`Turns`]. Clones share the permits.
+/// Grants permits by the rule of [`FairQueue`]. Clones share the permits.
 #[derive(Clone, Debug)]
 pub struct Limiter(pub(crate) Arc<Mutex<Waiters>>);
 
@@ -25,7 +25,7 @@ pub struct Permit {
 impl Limiter {
     /// Creates a limiter with all slots free.
     pub fn new(limits: Limits) -> Self {
-        Self(Arc::new(Mutex::new(Turns::new(limits))))
+        Self(Arc::new(Mutex::new(FairQueue::new(limits))))
     }
 
     /// Waits for a slot. A wait that is cancelled leaves nothing behind.

@@ -1,6 +1,6 @@
 //! Shares a bounded resource among tenants, which are namespaces or users.
 //!
-//! [`Turns`] is the fair queue that applies the rules below, and does no I/O. [`Limiter`] uses it for
+//! [`FairQueue`] applies the rules below, and does no I/O. [`Limiter`] uses it for
 //! permits, and [`Backlog`] for a queue that may drop items. A *slot* is the right to run one item.
 //!
 //! - A lone tenant can use all of its [`Limits`], and its work starts in the order of arrival.
@@ -13,20 +13,20 @@
 mod allowance;
 mod backlog;
 mod cache;
+mod fair_queue;
 mod limiter;
 mod outbox;
 mod staging;
 #[cfg(test)]
 mod tests;
-mod turns;
 
 pub use allowance::{Allowance, Charge};
 pub use backlog::Backlog;
 pub use cache::Cache;
+pub use fair_queue::{FairQueue, Ticket};
 pub use limiter::{Limiter, Permit};
 pub use outbox::{Losses, Outbox, Outgoing, Reservation, WriteFailure};
 pub use staging::Staging;
-pub use turns::{Ticket, Turns};
 
 /// The limits on how much work may run at once.
 #[derive(Clone, Copy, Debug)]

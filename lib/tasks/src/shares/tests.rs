@@ -3,7 +3,7 @@ use std::{cell::RefCell, collections::VecDeque, pin::pin};
 use futures::FutureExt as _;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
-use crate::shares::{Backlog, Limiter, Limits, Turns};
+use crate::shares::{Backlog, FairQueue, Limiter, Limits};
 
 fn limits(random: &mut StdRng) -> Limits {
     let total = random.random_range(2..12);
@@ -50,22 +50,22 @@ fn whatever_other_tenants_hold_or_queue_a_newcomer_gets_a_slot_at_once() {
 fn under_a_lock_an_item_waits_for_at_most_one_of_each_other_tenant() {
     for seed in 0..200 {
         let mut random = StdRng::seed_from_u64(seed);
-        let mut turns = Turns::new(Limits::new(1));
+        let mut queue = FairQueue::new(Limits::new(1));
         let others = random.random_range(1..8);
         let mut overtaken = None;
         let mut served = 0;
         for _ in 0..300 {
             for _ in 0..random.random_range(0..4) {
-                turns.push(&format!("red-{}", random.random_range(0..others)), ());
+                queue.push(&format!("red-{}", random.random_range(0..others)), ());
             }
             if overtaken.is_none() && random.random_bool(0.3) {
-                turns.push("blue", ());
+                queue.push("blue", ());
                 overtaken = Some(0);
             }
-            let Some((tenant, ())) = turns.start() else {
+            let Some((tenant, ())) = queue.start() else {
                 continue;
             };
-            assert!(turns.start().is_none(), "seed {seed}");
+            assert!(queue.start().is_none(), "seed {seed}");
             served += usize::from(&*tenant == "blue");
             overtaken = if &*tenant == "blue" {
                 None
@@ -73,7 +73,7 @@ fn under_a_lock_an_item_waits_for_at_most_one_of_each_other_tenant() {
                 overtaken.map(|count| count + 1)
             };
             assert!(overtaken <= Some(others), "seed {seed}");
-            turns.finish(&tenant);
+            queue.finish(&tenant);
         }
         assert!(served > 0, "seed {seed}");
     }
@@ -84,18 +84,18 @@ fn a_lone_tenant_has_all_its_slots_and_is_served_in_order() {
     for seed in 0..100 {
         let mut random = StdRng::seed_from_u64(seed);
         let limits = limits(&mut random);
-        let mut turns = Turns::new(limits);
+        let mut queue = FairQueue::new(limits);
         let mut expected = VecDeque::new();
         let mut running = 0;
         for item in 0..300 {
             if running > 0 && random.random_bool(0.45) {
-                turns.finish("red");
+                queue.finish("red");
                 running -= 1;
             } else {
-                turns.push("red", item);
+                queue.push("red", item);
                 expected.push_back(item);
             }
-            while let Some((_, item)) = turns.start() {
+            while let Some((_, item)) = queue.start() {
                 assert_eq!(Some(item), expected.pop_front(), "seed {seed}");
                 running += 1;
             }
@@ -106,15 +106,15 @@ fn a_lone_tenant_has_all_its_slots_and_is_served_in_order() {
 
 #[test]
 fn slots_that_a_flood_frees_go_to_the_tenant_with_the_fewest() {
-    let mut turns = Turns::new(Limits::new(6));
+    let mut queue = FairQueue::new(Limits::new(6));
     let mut start_all = |tenant: &str, count: usize, finished: usize| {
         for _ in 0..count {
-            turns.push(tenant, ());
+            queue.push(tenant, ());
         }
         for _ in 0..finished {
-            turns.finish("red");
+            queue.finish("red");
         }
-        let started = std::iter::from_fn(|| turns.start());
+        let started = std::iter::from_fn(|| queue.start());
         Vec::from_iter(started.map(|(tenant, ())| tenant.to_string()))
     };
     assert_eq!(start_all("red", 100, 0), ["red"; 6]);

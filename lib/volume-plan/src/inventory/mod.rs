@@ -1,4 +1,4 @@
-//! Everything that is known of a claim's data. [`Inventory::of`] gathers it, and [`Inventory::verdict`]
+//! Everything that is known of a claim's data. [`Inventory::new`] gathers it, and [`Inventory::verdict`]
 //! judges it.
 //!
 //! Nodes, the controller, the commands and the dashboard all call these two functions. They differ only in
@@ -58,7 +58,7 @@ pub struct Inventory<'a> {
 
 impl<'a> Inventory<'a> {
     /// Gathers the copies of a claim. What the caller has seen itself replaces what the records say about it.
-    pub fn of(status: &'a Status, sight: Sight<'a>) -> Self {
+    pub fn new(status: &'a Status, sight: Sight<'a>) -> Self {
         let mut inventory = Self {
             status,
             copies: Vec::new(),

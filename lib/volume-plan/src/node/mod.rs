@@ -224,7 +224,7 @@ impl View<'_> {
 
     /// Returns the inventory as the owner sees it.
     pub fn inventory(&self) -> Inventory<'_> {
-        Inventory::of(self.status, Sight::Owner(self.disk))
+        Inventory::new(self.status, Sight::Owner(self.disk))
     }
 
     /// Whether this node owns the volume, and knows of a copy with writes that the volume lacks.

@@ -147,7 +147,7 @@ impl World {
     fn admits(&self, at: usize) -> bool {
         let status = &self.control.status;
         let disk = self.scan(at);
-        let inventory = Inventory::of(status, Sight::Owner(&disk));
+        let inventory = Inventory::new(status, Sight::Owner(&disk));
         let verdict = inventory.verdict();
         let only_waits =
             verdict.state == State::Unknown && verdict.remedy == Remedy::Wait && !status.awaits_survey();
@@ -305,7 +305,7 @@ impl World {
             && status.placement.handover.is_none()
             && !status.down.contains(NAMES[at])
         {
-            let state = Inventory::of(status, Sight::Records).verdict().state;
+            let state = Inventory::new(status, Sight::Records).verdict().state;
             assert_eq!(
                 state,
                 State::Lost,
@@ -321,7 +321,7 @@ impl World {
             return;
         };
         let listing = self.list_backups();
-        let inventory = Inventory::of(status, Sight::Listing(&listing));
+        let inventory = Inventory::new(status, Sight::Listing(&listing));
         let rejected = Vec::from_iter(inventory.rejected_backups().map(|backup| backup.id));
         for backup in &mut self.backups {
             if backup.volume == self.control.volume && !self.is_repository_down[backup.repository] {

@@ -52,7 +52,7 @@ impl World {
     /// Checks that the controller accepts every command that the verdict advises.
     pub fn assert_advice_works(&self, sight: Sight<'_>) {
         let status = &self.control.status;
-        let inventory = Inventory::of(status, sight);
+        let inventory = Inventory::new(status, sight);
         let names = match inventory.verdict().remedy {
             Remedy::Recover(_) | Remedy::Resume => vec![None],
             Remedy::Choose(copies) => copies.iter().map(|copy| Some(copy.name())).collect(),
@@ -167,7 +167,7 @@ impl World {
         if self.flaw != Some(Flaw::ForgetsRejections) {
             self.assert_advice_works(sight);
         }
-        let inventory = Inventory::of(&status, sight);
+        let inventory = Inventory::new(&status, sight);
         let shown = Vec::from_iter(inventory.copies.iter().chain(&inventory.superseded));
         let name = shown.choose(&mut self.rng).map(|copy| copy.name());
         let from = if has_from { name } else { None };
@@ -250,7 +250,7 @@ impl World {
             return;
         }
         let are_all_ready = || self.nodes.iter().all(|node| !node.is_cut_off);
-        if let Some(action) = recovery::unprompted(&Inventory::of(status, Sight::Records), are_all_ready) {
+        if let Some(action) = recovery::unprompted(&Inventory::new(status, Sight::Records), are_all_ready) {
             let id = self.new_id();
             let status = &mut self.control.status;
             status.is_unused = handle(status, &action, id, None).is_err();
@@ -262,7 +262,7 @@ impl World {
     pub fn latest_backup(&mut self, scope: Scope) -> Option<Id> {
         let listing = Some(self.listing()).filter(|listing| listing.unknown.is_empty())?;
         let status = self.records();
-        let inventory = Inventory::of(&status, Sight::Listing(&listing));
+        let inventory = Inventory::new(&status, Sight::Listing(&listing));
         let latest = inventory.latest_backup(scope, jiff::Timestamp::MAX).ok()?;
         self.assert_not_rejected(latest);
         Some(latest.id)
@@ -379,7 +379,7 @@ impl World {
     pub fn follow_advice(&mut self) {
         let listing = self.listing();
         let status = self.records();
-        match Inventory::of(&status, Sight::Listing(&listing)).verdict().remedy {
+        match Inventory::new(&status, Sight::Listing(&listing)).verdict().remedy {
             Remedy::Recover(_) | Remedy::Resume => self.recover(false),
             Remedy::Choose(_) => self.recover(true),
             Remedy::Recreate => self.recreate_claim(true, false),

@@ -334,7 +334,7 @@ impl World {
         status.is_unused &= !has_switched && had_fill == status.placement.fill.is_some();
         self.note_spare_node();
         let ControlPlane { status, restores, .. } = &mut self.control;
-        restores.settle(CLAIM, &Inventory::of(status, Sight::Records));
+        restores.settle(CLAIM, &Inventory::new(status, Sight::Records));
         self.note_outcome();
         self.recover_unprompted();
         if has_switched {

@@ -159,7 +159,7 @@ pub struct Problem {
 
 impl Summary {
     /// Summarizes the inventory of the claim `NAMESPACE/NAME` at the time `now`.
-    pub fn of(inventory: &Inventory<'_>, claim: &str, now: Timestamp) -> Self {
+    pub fn new(inventory: &Inventory<'_>, claim: &str, now: Timestamp) -> Self {
         let status = inventory.status;
         let placement = &status.placement;
         let installed = if placement.is_snapshot && placement.epoch == 0 {

@@ -47,7 +47,7 @@ fn a_standby_copy_on_an_earlier_release_is_compared_with_a_backup_by_time() {
             "placement": {"settings": {"backupRepository": "r"}, "standbys": [{"id": "1", "node": "b"}]},
             "reports": {"a": {"backup": backup}, "b": {"sealed": {"1": {"epoch": 0, "time": at(standby_time)}}}}}))
         .unwrap();
-        let inventory = Inventory::of(&status, Sight::Records);
+        let inventory = Inventory::new(&status, Sight::Records);
         assert!(matches!(inventory.verdict().remedy, Remedy::Recover(copy) if copy.name() == newest));
         assert_eq!(inventory.failover().unwrap().1.is_empty(), standby_time > 10);
     }
@@ -66,7 +66,7 @@ fn a_dispute_names_the_copies_and_first_the_remedy_that_loses_nothing() {
         let reports = json!({"a": {"isDisputed": true, "copies": copy("volume", "0", own)},
             "b": {"copies": copy("standby", "abcdef0123456789", "7 0 7:4")}});
         let status = serde_json::from_value(json!({"owner": "a", "reports": reports, "down": down})).unwrap();
-        Summary::of(&Inventory::of(&status, Sight::Records), "n/c", at(70))
+        Summary::new(&Inventory::new(&status, Sight::Records), "n/c", at(70))
             .problems
             .remove(0)
             .message
@@ -100,7 +100,7 @@ fn only_a_disputed_volume_is_called_earlier_than_its_backup() {
             "placement": {"settings": {"backupRepository": "r"}},
             "reports": {"a": {"isDisputed": is_disputed, "copies": [volume], "backup": backup}}}))
         .unwrap();
-        let inventory = Inventory::of(&status, Sight::Records);
+        let inventory = Inventory::new(&status, Sight::Records);
         let copies = &inventory.copies;
         let text = describe(&inventory, &copies[0], Some(&copies[1]), at(20));
         assert!(text.contains(expected), "{text}");
@@ -113,7 +113,7 @@ fn held(kind: &str, id: &str, lineage: &str) -> Value {
 
 fn advice(status: Value) -> String {
     let status = serde_json::from_value(status).unwrap();
-    let problem = advise(&Inventory::of(&status, Sight::Records), "n/c", at(70));
+    let problem = advise(&Inventory::new(&status, Sight::Records), "n/c", at(70));
     problem.unwrap().message
 }
 
@@ -181,7 +181,7 @@ fn a_backup_that_cannot_be_read_hides_no_earlier_one() {
 fn a_claim_whose_status_is_invalid_has_no_node_and_no_verdict() {
     let summary = |annotations: &Value| {
         let status = claim_status(&json!({"metadata": {"annotations": annotations}}));
-        Summary::of(&Inventory::of(&status, Sight::Records), "n/c", at(0))
+        Summary::new(&Inventory::new(&status, Sight::Records), "n/c", at(0))
     };
     let mut annotations = json!({STORAGE_PROVISIONER: PROVISIONER, SELECTED_NODE: "a"});
     assert_eq!(summary(&annotations).node.as_deref(), Some("a"));

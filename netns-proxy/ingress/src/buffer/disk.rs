@@ -117,7 +117,7 @@ impl Disk {
         };
         let size = space(stats.f_blocks, stats.f_files);
         let free = space(stats.f_bavail, stats.f_favail);
-        Ok(spare(size, free, self.floor.of(size)))
+        Ok(spare(size, free, self.floor.for_size(size)))
     }
 }
 

@@ -183,7 +183,7 @@ impl Engine {
 
     /// Lists the backups of the claim's name. A corrupt one is a problem of the listing.
     fn listing(&self) -> Result<catalog::Listing, Error> {
-        let name = self.grant.repository.clone().unwrap_or_default();
+        let name = self.grant.repository.clone();
         // A restore of the cluster may have removed the namespace too. Its claim then waits for an
         // administrator to hand the backups over, instead of starting empty.
         let is_awaited = |backup: &catalog::Backup| {
@@ -208,7 +208,7 @@ impl Engine {
     pub fn inspect(&self) -> Result<(Backups, Option<BTreeSet<Id>>), Error> {
         let listing = self.listing()?;
         let all = listing.held(&self.volume);
-        let inventory = Inventory::of(&self.status, Sight::Listing(&all));
+        let inventory = Inventory::new(&self.status, Sight::Listing(&all));
         let mut latest = Vec::from_iter(inventory.backups());
         latest.sort_by_key(|backup| (backup.is_unrelated, backup.is_given_up));
         latest.truncate(MAX_OTHER_BACKUPS);

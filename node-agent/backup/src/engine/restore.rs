@@ -78,7 +78,7 @@ impl Engine {
                     found: backups.iter().map(|backup| backup.held(&self.volume)).collect(),
                     unknown: Vec::new(),
                 };
-                let inventory = Inventory::of(&self.status, Sight::Listing(&listing));
+                let inventory = Inventory::new(&self.status, Sight::Listing(&listing));
                 let is_new_claim = !self.grant.is_recovery && matches!(selection, Selection::Latest);
                 let latest = match inventory.latest_backup(Scope::Volume, Timestamp::now()) {
                     Err(NoLatest::Empty) if is_new_claim => {

@@ -72,7 +72,7 @@ impl Fixture {
         .unwrap();
         let grant = Grant {
             scope: String::new(),
-            repository: Some("r".into()),
+            repository: "r".into(),
             location: definition.location,
             marker: root.marker(),
             namespace: "n".into(),

@@ -80,7 +80,7 @@ pub(crate) async fn start(
     request: StartRequest,
 ) -> Result<StartedInstance, StartError> {
     let mut mounts = request.container.volume_mounts.iter().flatten();
-    let has_peers = mounts.any(|mount| Propagation::of(mount) == Propagation::Bidirectional);
+    let has_peers = mounts.any(|mount| Propagation::from_mount(mount) == Propagation::Bidirectional);
     let mounted = Arc::clone(&request.mounted);
     let name = request.container.name.clone();
     let dir = context.config.dirs.pod(&request.pod).containers();
@@ -387,7 +387,7 @@ fn resolve_user(
         // No group but our own exists here, and the kernel refuses setgroups.
         user.groups.clear();
     }
-    IdRanges::of(pod, context.config.rootless).check(
+    IdRanges::for_pod(pod, context.config.rootless).check(
         user.uid,
         std::iter::once(user.gid).chain(user.groups.iter().copied()),
     )?;

@@ -266,7 +266,7 @@ fn mounts(container: &Container) -> Option<Vec<VolumeMountStatus>> {
             name: mount.name.clone(),
             mount_path: mount.mount_path.clone(),
             read_only,
-            recursive_read_only: match Access::of(mount) {
+            recursive_read_only: match Access::from_mount(mount) {
                 Access::Write => None,
                 Access::Read => Some("Disabled".to_owned()),
                 Access::ReadAll => Some("Enabled".to_owned()),

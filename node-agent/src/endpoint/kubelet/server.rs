@@ -144,7 +144,7 @@ impl Server {
         let Some(user) = user else {
             return Ok(refusal(StatusCode::UNAUTHORIZED, "Unauthorized"));
         };
-        let Some(report) = Report::of(&request.uri) else {
+        let Some(report) = Report::from_uri(&request.uri) else {
             let served = "this port serves only /configz, /healthz, /metrics, /metrics/cadvisor, /metrics/probes, /metrics/resource and /stats/summary";
             return Ok(refusal(StatusCode::NOT_FOUND, served));
         };

@@ -302,7 +302,7 @@ impl Node for Streams {
     ) -> Result<Box<dyn Duplex>, NodeError> {
         let shared = self.pod(ns, pod)?;
         let permit = admit(ns, 1)?;
-        let activity = self.traffic.visit_pod(ns, pod, port);
+        let activity = self.traffic.keep_pod_awake(ns, pod, port);
         let socket = dial::dial(&self.node, &self.traffic, &shared, to, port).await?;
         // The closure keeps both guards until the connection is dropped.
         Ok(Box::new(InspectReader::new(socket, move |_| {

@@ -203,7 +203,9 @@ impl Evictor {
         let _ = blocking(move || {
             for worker in workers {
                 let dirs = node_dirs.pod(&worker.state.pod());
-                if amount(Usage::of([&dirs.logs]), low.threshold.signal) < low.threshold.negligible_usage() {
+                if amount(Usage::measure([&dirs.logs]), low.threshold.signal)
+                    < low.threshold.negligible_usage()
+                {
                     continue;
                 }
                 let view = worker.state.view();

@@ -127,7 +127,7 @@ impl Thresholds {
             return Floor::default();
         };
         let capacity = disk.blocks().saturating_mul(disk.fragment_size());
-        let DiskSpace { bytes, inodes } = self.of(DiskSpace {
+        let DiskSpace { bytes, inodes } = self.for_size(DiskSpace {
             bytes: capacity,
             inodes: disk.files(),
         });
@@ -150,7 +150,7 @@ impl Thresholds {
 }
 
 impl DiskFloor for Thresholds {
-    fn of(&self, size: DiskSpace) -> DiskSpace {
+    fn for_size(&self, size: DiskSpace) -> DiskSpace {
         let level = |signals: [Signal; 2], capacity| {
             let named = self
                 .iter()
@@ -309,7 +309,7 @@ mod tests {
             ),
             ("memory.available<1Gi", 0, 0),
         ] {
-            let floor = text.parse::<Thresholds>().unwrap().of(size);
+            let floor = text.parse::<Thresholds>().unwrap().for_size(size);
             assert_eq!(floor, DiskSpace { bytes, inodes }, "{text}");
         }
     }

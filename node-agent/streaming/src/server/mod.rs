@@ -48,7 +48,7 @@ async fn answer(request: Request<Incoming>, node: Arc<dyn Node>) -> Result<Respo
     let segments: Vec<String> = path.split('/').skip(1).map(query::unescape).collect();
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
     let is_read = request.method() == Method::GET;
-    if is_read && let Some(report) = Report::of(request.uri()) {
+    if is_read && let Some(report) = Report::from_uri(request.uri()) {
         return Ok(report.answer(&*node).await?.map(full));
     }
     match segments[..] {

@@ -106,7 +106,7 @@ impl<const GROUP: usize> Input for Object<GROUP> {
     }
 
     fn summary(self) -> Middleware {
-        Middleware::of(&self.namespace().unwrap_or_default(), &self.spec)
+        Middleware::parse(&self.namespace().unwrap_or_default(), &self.spec)
     }
 }
 

@@ -302,7 +302,7 @@ pub(crate) fn start(
             .iter()
             .filter(|pod| closed.iter().any(|closed| closed == namespace(pod)));
         let problems =
-            affected.map(|pod| Problem::of(&**pod, "NetworkPolicyTooLarge", CLOSED_MESSAGE.into()));
+            affected.map(|pod| Problem::for_object(&**pod, "NetworkPolicyTooLarge", CLOSED_MESSAGE.into()));
         context.problems.set::<Pod>("policies", Finder::Node, problems);
         Ok(())
     };

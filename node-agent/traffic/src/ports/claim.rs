@@ -127,7 +127,7 @@ impl Claim {
     }
 
     /// Returns the claims for the `node_port`s of a service of the proxy.
-    pub fn of_host_ports(role: Role, service: &proxy::Service) -> Vec<Self> {
+    pub fn for_host_ports(role: Role, service: &proxy::Service) -> Vec<Self> {
         let ports = service
             .ports
             .iter()

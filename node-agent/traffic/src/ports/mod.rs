@@ -38,7 +38,7 @@ use tracing::warn;
 pub use self::{
     claim::{Claim, Greeting, Purpose, Role},
     file::FILE,
-    own::of_programs,
+    own::for_programs,
     registries::{UntrustedRegistry, check_saved_registry},
     rules::{Policy, RegistryServices},
 };

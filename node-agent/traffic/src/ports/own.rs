@@ -42,7 +42,7 @@ pub(super) fn tcp(ip: Option<IpAddr>, port: u16, purpose: Purpose) -> Claim {
 /// Returns the claims for the ports of a machine's programs: those that pods reach on loopback, and the
 /// `registries` that have an address of this machine. A registry usually listens on all addresses, so it
 /// could not start beside a listener on any of them.
-pub fn of_programs(shared_ports: &[u16], registries: &[(String, u16)]) -> Vec<Claim> {
+pub fn for_programs(shared_ports: &[u16], registries: &[(String, u16)]) -> Vec<Claim> {
     let shared = shared_ports
         .iter()
         .map(|port| tcp(None, *port, Purpose::SharedWithPods));
@@ -118,7 +118,7 @@ fn configured(config: &Config) -> Vec<Claim> {
         own.forwarder
             .map(|port| tcp(Some(Ipv4Addr::LOCALHOST.into()), port, Purpose::Forwarder)),
     );
-    claims.extend(of_programs(
+    claims.extend(for_programs(
         &config.loopback.shared_ports,
         &config.registries.addresses,
     ));

@@ -159,7 +159,7 @@ struct Node {
 
 impl Node {
     fn open(dir: &tempfile::TempDir) -> Ports {
-        let mut own = of_programs(&[], &[(LOCALHOST.to_owned(), MIRROR_PORT)]);
+        let mut own = for_programs(&[], &[(LOCALHOST.to_owned(), MIRROR_PORT)]);
         own.push(own::tcp(None, API_PORT, Purpose::Api));
         Ports::open(dir.path().join(FILE), Policy::default(), own)
     }

@@ -260,14 +260,14 @@ fn report(context: &Context, outcome: &Outcome, failures: &[ListenFailure]) {
         .filter(|service| convert::has_unserved_ports(service))
         .map(|service| {
             let message = "SCTP ports are not supported: skiff proxies only TCP and UDP".to_owned();
-            Problem::of(service, "UnsupportedProtocol", message)
+            Problem::for_object(service, "UnsupportedProtocol", message)
         });
     context
         .problems
         .set::<Service>(&format!("{name} protocols"), failures::SHARED, unsupported);
     let shared = service.zip(outcome.proxied.endpoint_share).map(|(service, _)| {
         let message = "the Service has too many ports and endpoints, so each port uses only some of the endpoints; split it into Services with fewer ports";
-        Problem::of(service, "TooManyEndpoints", message.to_owned())
+        Problem::for_object(service, "TooManyEndpoints", message.to_owned())
     });
     context
         .problems

@@ -67,7 +67,7 @@ pub(super) fn problems(
         } else {
             &failure.message
         };
-        Problem::of(service, "FailedToListen", message.clone())
+        Problem::for_object(service, "FailedToListen", message.clone())
     };
     let finder = if is_shared { SHARED } else { Finder::Node };
     (finder, failures.iter().map(problem).collect())

@@ -122,8 +122,8 @@ async fn post(client: &Client, demand: &Demand) -> Option<WakeReply> {
         .await;
     debug!(service, ?reply, "posted a demand");
     Some(match reply.ok()? {
-        protocol::Verdict::Hold => WakeReply::Hold,
-        protocol::Verdict::Denied => WakeReply::Denied,
-        protocol::Verdict::Unavailable { .. } => WakeReply::Unavailable,
+        protocol::DemandResponse::Hold => WakeReply::Hold,
+        protocol::DemandResponse::Denied => WakeReply::Denied,
+        protocol::DemandResponse::Unavailable { .. } => WakeReply::Unavailable,
     })
 }

@@ -130,12 +130,12 @@ impl Stats {
     }
 
     /// Returns the latest sample of a pod's inline CSI volume.
-    pub fn of_inline(&self, pod_uid: &str, volume: &str) -> Option<Sample> {
+    pub fn for_inline(&self, pod_uid: &str, volume: &str) -> Option<Sample> {
         self.samples.lock().get(&format!("{pod_uid}/{volume}")).cloned()
     }
 
     /// Returns the latest sample of the volume that is bound to a claim.
-    pub fn of_claim(&self, namespace: &str, name: &str) -> Option<Sample> {
+    pub fn for_claim(&self, namespace: &str, name: &str) -> Option<Sample> {
         let labels = Some(labels(namespace, name));
         self.samples
             .lock()

@@ -26,7 +26,7 @@ pub(crate) fn placement(volume: &PersistentVolume) -> Result<Placement, Error> {
 /// Fails if the object lets no new pod on this node use the volume.
 pub(crate) async fn check(context: &Context, volume: &PersistentVolume) -> Result<(), Error> {
     let name = volume.name_any();
-    let status = Status::of_volume(&context.node.name, volume.annotations())?;
+    let status = Status::from_annotations(&context.node.name, volume.annotations())?;
     match &status.placement.handover {
         _ if !is_stored_on(volume, &context.node.name) => return Err(Error::NodeAffinity(name)),
         _ if status.placement.admits_pods() => {}
@@ -40,7 +40,7 @@ pub(crate) async fn check(context: &Context, volume: &PersistentVolume) -> Resul
 /// way.
 pub(crate) async fn await_verdict(context: &Context, volume: &PersistentVolume) -> Result<(), Error> {
     let name = volume.name_any();
-    let status = Status::of_volume(&context.node.name, volume.annotations())?;
+    let status = Status::from_annotations(&context.node.name, volume.annotations())?;
     let deadline = Instant::now() + INSPECTION_WAIT;
     let mut inspections = context.inspections.subscribe();
     loop {
@@ -48,7 +48,7 @@ pub(crate) async fn await_verdict(context: &Context, volume: &PersistentVolume) 
         let subject = super::subject(volume, &status, &context.node.name);
         let mut disk = unblock(move || store.scan(&subject)).await?.disk;
         disk.inspection = inspections.borrow_and_update().get(&name).cloned();
-        let inventory = Inventory::of(&status, Sight::Owner(&disk));
+        let inventory = Inventory::new(&status, Sight::Owner(&disk));
         let verdict = inventory.verdict();
         if verdict.state == State::Healthy {
             return Ok(());

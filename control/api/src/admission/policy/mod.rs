@@ -80,7 +80,7 @@ impl<R: Rules> Policy<R> {
 
     fn new(policy: &Value) -> Self {
         let spec = &policy["spec"];
-        let scope = Scope::of_policy(spec);
+        let scope = Scope::for_policy(spec);
         let variables = list(spec, "variables")
             .iter()
             .enumerate()

@@ -54,7 +54,7 @@ impl Fixture {
         let reference = WorkloadRef::new("apps/v1", "Deployment", &workload["metadata"]).unwrap();
         let pod = PodSample {
             addresses: vec!["10.42.1.5".parse()?],
-            ..PodSample::of(&workload["spec"]["template"])
+            ..PodSample::from_pod(&workload["spec"]["template"])
         };
         let change = ServiceChange {
             name: "web".into(),

@@ -35,14 +35,14 @@ pub fn wait_of(graph: &Graph, subgraph: &Subgraph, outcome: &Outcome) -> Option<
         let blocking = subgraph.dependents.iter().filter(|dependent| dependent.blocks);
         let blocking = blocking.filter_map(|dependent| graph.entry(&dependent.uid));
         if let Some(first) = blocking.min_by(|a, b| a.name.cmp(&b.name)) {
-            return Some(Wait::of_deletion(&format!(
+            return Some(Wait::for_deletion(&format!(
                 "its dependent {} {}",
                 first.kind.kind, first.name
             )));
         }
     }
     let finalizer = entry.held_by.as_ref()?;
-    Some(Wait::of_deletion(&format!(
+    Some(Wait::for_deletion(&format!(
         "the finalizer {finalizer}, which its controller must remove"
     )))
 }

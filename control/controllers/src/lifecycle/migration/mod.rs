@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use skiff_resources::value::{flag, list, text};
 
 use crate::{
-    PatchKind, ResourceKind,
+    ResourceKind,
     lifecycle::crd::Definition,
     machinery::{
         Client, Context, Error, Object as _, ObjectController, Outcome, Wait, client::api_error, listen,
@@ -92,9 +92,7 @@ async fn migrate(client: &Client, kind: &ResourceKind) -> Result<bool, Error> {
     // If the definition has changed meanwhile, this conflicts and the migration starts again.
     let patch = json!({"metadata": {"resourceVersion": definition["metadata"]["resourceVersion"]},
         "status": {"storedVersions": [kind.version]}});
-    let patched = api
-        .patch(definitions, "", &name, "status", PatchKind::Merge, &patch)
-        .await;
+    let patched = api.patch(definitions, "", &name, "status", &patch).await;
     patched.map_err(api_error("patch", definitions, "", &name))?;
     Ok(true)
 }

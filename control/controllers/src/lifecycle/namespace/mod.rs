@@ -52,7 +52,7 @@ async fn reconcile(context: Arc<Context>, namespace: Arc<Namespace>) -> Outcome 
     }
     if !finalizers(&namespace).iter().any(|f| f == FINALIZER) {
         let other = finalizers(&namespace).first();
-        let wait = other.map(|name| Wait::of_deletion(&format!("the finalizer {name} in spec.finalizers")));
+        let wait = other.map(|name| Wait::for_deletion(&format!("the finalizer {name} in spec.finalizers")));
         client.note_wait(queue, &key, &*namespace, wait);
         return Ok(None);
     }
@@ -126,7 +126,7 @@ fn wait_of(content: &[Content], failure: Option<&Error>) -> Option<Wait> {
     let (kind, failure) = content
         .iter()
         .find_map(|it| Some((&it.kind, it.failure.as_ref()?)))?;
-    Some(Wait::of_deletion(&format!(
+    Some(Wait::for_deletion(&format!(
         "a list of {}.{}, which fails: {failure}",
         kind.plural, kind.group
     )))

@@ -112,7 +112,7 @@ fn part_of(pod: &Pod) -> Option<Part> {
     let images = pod
         .init_and_main_containers()
         .map(|container| container.image.as_deref().unwrap_or_default());
-    Part::of(pod.namespace(), images)
+    Part::from_images(pod.namespace(), images)
 }
 
 /// Returns the member ID of the server beside a node.

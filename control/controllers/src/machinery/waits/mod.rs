@@ -77,7 +77,7 @@ impl Wait {
     }
 
     /// The deletion of an object waits for `holder`, which is a noun phrase.
-    pub fn of_deletion(holder: &str) -> Self {
+    pub fn for_deletion(holder: &str) -> Self {
         Self::new("DeletionWaiting", format!("The deletion waits for {holder}."))
     }
 
@@ -85,7 +85,7 @@ impl Wait {
     /// the request that was to delete them.
     pub fn for_content(kind: &ResourceKind, object: &Value, failure: Option<&Error>) -> Self {
         if let Some(error) = failure {
-            return Self::of_deletion(&format!("objects that cannot be deleted: {}", api_message(error)));
+            return Self::for_deletion(&format!("objects that cannot be deleted: {}", api_message(error)));
         }
         let name = match (text(object, "metadata.namespace"), text(object, "metadata.name")) {
             ("", name) => name.to_owned(),
@@ -93,11 +93,11 @@ impl Wait {
         };
         let finalizers = list(object, "metadata.finalizers").iter();
         match finalizers.filter_map(Value::as_str).next() {
-            Some(finalizer) => Self::of_deletion(&format!(
+            Some(finalizer) => Self::for_deletion(&format!(
                 "{} {name}, which has the finalizer {finalizer}",
                 kind.kind
             )),
-            None => Self::of_deletion(&format!("{} {name} to be deleted", kind.kind)),
+            None => Self::for_deletion(&format!("{} {name} to be deleted", kind.kind)),
         }
     }
 

@@ -26,7 +26,7 @@ fn reports(seconds: u32, wait_at: impl Fn(u32) -> Option<Wait>) -> Vec<(u32, Sev
 #[test]
 fn a_lasting_wait_is_noticed_then_warned_about_and_renewed() {
     use Severity::{Normal, Warning};
-    let wait = || Wait::of_deletion("a");
+    let wait = || Wait::for_deletion("a");
     assert_eq!(
         reports(3000, |_| Some(wait())),
         [(10, Normal), (120, Warning), (1920, Warning)]
@@ -39,9 +39,9 @@ fn a_lasting_wait_is_noticed_then_warned_about_and_renewed() {
 
 #[test]
 fn waits_that_end_or_change_in_time_get_no_event() {
-    let interrupted = |second: u32| (!second.is_multiple_of(10)).then(|| Wait::of_deletion("a"));
+    let interrupted = |second: u32| (!second.is_multiple_of(10)).then(|| Wait::for_deletion("a"));
     assert_eq!(reports(300, interrupted), []);
-    let changing = |second: u32| Some(Wait::of_deletion(&(second / 10).to_string()));
+    let changing = |second: u32| Some(Wait::for_deletion(&(second / 10).to_string()));
     assert_eq!(reports(300, changing), []);
 }
 
@@ -49,7 +49,7 @@ fn waits_that_end_or_change_in_time_get_no_event() {
 fn the_wait_of_a_deleted_object_is_forgotten() {
     let mut waits = Waits::default();
     let start = Instant::now();
-    waits.observe("test", "deleted", Some(&Wait::of_deletion("a")), start);
+    waits.observe("test", "deleted", Some(&Wait::for_deletion("a")), start);
     waits.observe("test", "other", None, start + FORGET_AFTER);
     assert_eq!(waits.current.capacity(), 0);
 }

@@ -8,7 +8,7 @@ use skiff_gateway::Update;
 
 use super::resource;
 use crate::{
-    Api, PatchKind,
+    Api,
     machinery::{Key, Outcome, Queue, Worker, client::api_error, queue::QueueKey},
 };
 
@@ -89,10 +89,7 @@ impl Writer {
         let namespace = &meta.namespace;
         let name = &meta.name;
         let patch = json!({"metadata": {"resourceVersion": meta.resource_version}, "status": status});
-        match api
-            .patch(resource, namespace, name, "status", PatchKind::Merge, &patch)
-            .await
-        {
+        match api.patch(resource, namespace, name, "status", &patch).await {
             // After a conflict or a deletion, a new resolution follows, so no retry is needed.
             Err(error) if !matches!(error.code, 404 | 409) => {
                 Err(api_error("patch", resource, namespace, name)(error))

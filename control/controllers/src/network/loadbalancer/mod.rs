@@ -43,7 +43,7 @@ use skiff_protocol::names::{
     endpoint_slice::SERVICE_NAME,
     load_balancer::{EXCLUDED, LOCAL_ADDRESSES, LOOPBACK_ADDRESS, LOWEST_PORT, SERVED},
 };
-use skiff_resources::gaps::{self, Verdict};
+use skiff_resources::gaps::{self, Handling};
 
 use crate::{
     Config,
@@ -275,7 +275,7 @@ impl Controller {
             return;
         }
         let found = gaps::find(resource, &serde_json::json!(service), None);
-        if let Some(refused) = found.iter().find(|gap| gap.verdict == Verdict::Refused) {
+        if let Some(refused) = found.iter().find(|gap| gap.handling == Handling::Refused) {
             let message = format!("{}: {}", refused.field, refused.message);
             self.client
                 .event(service, Severity::Warning, "RestrictionIgnored", message);

@@ -158,7 +158,7 @@ impl Group {
             }
             all.extend(own);
             record.workloads.push(reference);
-            record.pods.push(PodSample::of(&serde_json::json!(pod)));
+            record.pods.push(PodSample::from_pod(&serde_json::json!(pod)));
         }
         all.iter().try_for_each(|pod| check(client, pod))?;
         record.claims = all.iter().flat_map(|pod| claims::names(pod)).cloned().collect();

@@ -63,7 +63,9 @@ impl Demand {
                 self.has_unbound = true;
                 continue;
             };
-            let Some(id) = VolumeId::of(&volume) else { continue };
+            let Some(id) = VolumeId::from_volume(&volume) else {
+                continue;
+            };
             let driver = caches.csi_drivers.get("", &id.driver);
             if driver.is_none_or(|driver| driver.spec.attach_required != Some(false)) {
                 let entry = self.needs.entry(id.attachment_name(pod.node_name()));

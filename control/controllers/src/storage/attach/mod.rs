@@ -106,7 +106,7 @@ fn all_tasks(caches: &Caches) -> Vec<Task> {
         .volumes
         .all()
         .iter()
-        .any(|volume| VolumeId::of(volume).is_some())
+        .any(|volume| VolumeId::from_volume(volume).is_some())
     {
         nodes.extend(caches.pods.nodes());
     }
@@ -165,12 +165,13 @@ impl Controller {
             if before == after {
                 return Vec::new();
             }
-            let volume = new.and_then(|claim| VolumeId::of(&*bound_volume(caches, claim)?));
+            let volume = new.and_then(|claim| VolumeId::from_volume(&*bound_volume(caches, claim)?));
             Vec::from_iter(volume.map(|_| Task::Wake))
         });
         this.follow::<PersistentVolume>(|_, old, new| {
-            let changed =
-                new.filter(|new| VolumeId::of(new).is_some() && old.is_none_or(|old| old.spec != new.spec));
+            let changed = new.filter(|new| {
+                VolumeId::from_volume(new).is_some() && old.is_none_or(|old| old.spec != new.spec)
+            });
             Vec::from_iter(changed.map(|_| Task::Wake))
         });
         this.follow::<CSIDriver>(|caches, _, _| all_tasks(caches));

@@ -72,7 +72,7 @@ pub fn guard(
     has_repository: bool,
 ) -> Result<(), InvalidRecord> {
     let name = format!("{}/{}", claim.namespace(), claim.name());
-    let mut status = Status::of_volume(record::owner(volume), volume.annotations())?;
+    let mut status = Status::from_annotations(record::owner(volume), volume.annotations())?;
     if let Some((_, restores)) = read(caches)?
         && expects_earlier_data(claim, &status)
     {
@@ -112,10 +112,10 @@ pub fn settled(volume: &PersistentVolume, caches: &Caches) -> Option<(Arc<Namesp
     }
     // An invalid record settles nothing. The provisioner and the placement controller report it.
     let (old, before) = read(caches).ok()??;
-    let status = Status::of_volume(record::owner(volume), volume.annotations()).ok()?;
+    let status = Status::from_annotations(record::owner(volume), volume.annotations()).ok()?;
     let name = matching::claim_key(volume)?.to_string();
     let mut restores = before.clone();
-    restores.settle(&name, &Inventory::of(&status, Sight::Records));
+    restores.settle(&name, &Inventory::new(&status, Sight::Records));
     if restores == before {
         return None;
     }

@@ -123,7 +123,7 @@ impl Pass<'_> {
     pub fn warn_of_copies(&mut self, index: usize) {
         let volume = &mut self.volumes[index];
         let claim = format!("{}/{}", self.namespace, volume.claim_name());
-        let inventory = Inventory::of(&volume.status, Sight::Records);
+        let inventory = Inventory::new(&volume.status, Sight::Records);
         let verdict = inventory.verdict();
         // The timer's condition names only the copies, because the message has ages that change.
         let condition = || {

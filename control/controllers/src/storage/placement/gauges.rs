@@ -18,7 +18,7 @@ const GAUGES: [(&str, &str, GaugeReader); 8] = [
         "skiff_volume_lost",
         "Whether the files or the node of a volume are gone",
         |volume, _| {
-            Some((Inventory::of(&volume.status, Sight::Records).verdict().state == State::Lost).into())
+            Some((Inventory::new(&volume.status, Sight::Records).verdict().state == State::Lost).into())
         },
     ),
     (

@@ -106,7 +106,7 @@ impl Pass<'_> {
         if let Some(Action::Choose {
             choice: Choice::Backup { id, repository, .. },
             abandons,
-        }) = recovery::unprompted(&Inventory::of(&volume.status, Sight::Records), are_all_ready)
+        }) = recovery::unprompted(&Inventory::new(&volume.status, Sight::Records), are_all_ready)
             && let Err(obstacle) = self.recover_from(index, (id, repository.as_ref()), None, &abandons)
         {
             tracing::debug!(%obstacle, "an unused volume cannot be filled from its backup yet");

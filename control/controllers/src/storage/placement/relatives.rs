@@ -58,7 +58,7 @@ impl Pass<'_> {
         let is_usable_snapshot = |other: &&Volume| {
             other.is_claimed()
                 && other.status.placement.is_snapshot
-                && Inventory::of(&other.status, Sight::Records).verdict().state == State::Healthy
+                && Inventory::new(&other.status, Sight::Records).verdict().state == State::Healthy
         };
         let snapshots = indices.clone().chain(source).map(|other| &self.volumes[*other]);
         let snapshots = snapshots

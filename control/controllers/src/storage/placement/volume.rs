@@ -44,7 +44,7 @@ impl Volume {
         let claim = matching::referenced_claim(caches, &stored)
             .filter(|claim| ["", stored.name()].contains(&matching::volume_name(claim)));
         let annotations = stored.annotations();
-        let mut status = Status::of_volume(record::owner(&stored), annotations)?;
+        let mut status = Status::from_annotations(record::owner(&stored), annotations)?;
         status.note_nodes(|name| readiness(caches, name));
         Ok(Self {
             claim,

@@ -241,7 +241,7 @@ fn status(
     content: &VolumeSnapshotContent,
     volume: &PersistentVolume,
 ) -> Result<ContentStatus, Problem> {
-    let state = Status::of_volume(record::owner(volume), volume.annotations())
+    let state = Status::from_annotations(record::owner(volume), volume.annotations())
         .map_err(|_| Problem::Volume(volume.name().into(), "has an invalid placement"))?;
     if caches.nodes.get("", &state.owner).is_none() {
         return Err(Problem::Volume(
@@ -261,7 +261,7 @@ fn status(
             ..content.status.clone()
         });
     }
-    if Inventory::of(&state, Sight::Records).verdict().state == State::Lost {
+    if Inventory::new(&state, Sight::Records).verdict().state == State::Lost {
         return Err(Problem::Volume(volume.name().into(), "has lost its data"));
     }
     // After a move, the seal has the time of that move.

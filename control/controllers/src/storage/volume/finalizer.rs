@@ -17,7 +17,7 @@ pub async fn reconcile<T: Cached>(
         (false, false) => new.set_finalizer(finalizer, true),
         (true, true) => {
             if let Some(user) = user.await? {
-                client.note_wait(queue, &object.key(), object, Some(Wait::of_deletion(&user)));
+                client.note_wait(queue, &object.key(), object, Some(Wait::for_deletion(&user)));
                 return Ok(None);
             }
             new.set_finalizer(finalizer, false);

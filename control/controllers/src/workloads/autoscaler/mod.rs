@@ -26,7 +26,6 @@ use serde_json::json;
 use skiff_resources::selector::LabelSelector;
 
 use crate::{
-    PatchKind,
     machinery::{
         self, Client, Error, Key, Object, Outcome, Queue, Worker,
         cache::Cache,
@@ -131,10 +130,7 @@ impl Controller {
         let namespace = autoscaler.namespace();
         let name = autoscaler.name();
         let resource = resource_of::<HorizontalPodAutoscaler>();
-        let patched = self
-            .client
-            .api
-            .patch(resource, namespace, name, "status", PatchKind::Merge, &patch);
+        let patched = self.client.api.patch(resource, namespace, name, "status", &patch);
         match patched.await {
             Ok(written) => {
                 let cached = self.autoscalers.written_json(written);

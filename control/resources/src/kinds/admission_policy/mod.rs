@@ -66,7 +66,7 @@ impl Strategy for Policy {
         metadata::extension_object(errors, object, metadata::Scope::Cluster, names::dns1123_subdomain);
         let path = Path::root("spec");
         let spec = &object["spec"];
-        let scope = Scope::of_policy(spec);
+        let scope = Scope::for_policy(spec);
         errors.enumerated(
             &path.field("failurePolicy"),
             get(spec, "failurePolicy"),

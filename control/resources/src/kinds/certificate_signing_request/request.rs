@@ -59,7 +59,7 @@ impl Request {
     ///
     /// # Errors
     /// As [`Request::parse`].
-    pub fn of(object: &Value) -> Result<Self, RequestError> {
+    pub fn from_object(object: &Value) -> Result<Self, RequestError> {
         // Text that is not base64 becomes empty, and is refused as not PEM.
         Self::parse(&STANDARD.decode(text(object, "spec.request")).unwrap_or_default())
     }

@@ -51,7 +51,7 @@ const MIN_EXPIRATION_SECONDS: i64 = 600;
 
 pub(super) fn create(errors: &mut Errors, object: &Value) {
     meta::object(errors, object, Scope::Cluster, names::path_segment);
-    if let Err(error) = Request::of(object) {
+    if let Err(error) = Request::from_object(object) {
         // The value is not shown: it may be a private key that was pasted by mistake.
         errors.invalid_without_value(&Path::root("spec.request"), &error.to_string());
     }

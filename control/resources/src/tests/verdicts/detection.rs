@@ -59,7 +59,7 @@ fn examples(gap: &Gap, index: usize) -> Vec<Value> {
 fn findings_of(gap: &Gap, resource: &Resource, object: &Value, old: Option<&Value>) -> Vec<Finding> {
     let mut found = gaps::find(resource, object, old);
     let message = format!("{}; {}", gap.effect, gap.remedy);
-    found.retain(|finding| finding.message.ends_with(&message) && finding.verdict == gap.verdict);
+    found.retain(|finding| finding.message.ends_with(&message) && finding.handling == gap.handling);
     found
 }
 

@@ -61,7 +61,7 @@ fn list() -> String {
         if !related.is_empty() {
             write!(subject, " (and so {})", describe(&related)).unwrap();
         }
-        let verdict = word(gap.verdict.into());
+        let verdict = word(gap.handling.into());
         writeln!(text, "| {subject} | {verdict} | {}; {} |", gap.effect, gap.remedy).unwrap();
     }
     for block in table::blocks() {

@@ -27,11 +27,11 @@ pub(super) enum Support {
     Refused,
 }
 
-impl From<gaps::Verdict> for Support {
-    fn from(verdict: gaps::Verdict) -> Self {
+impl From<gaps::Handling> for Support {
+    fn from(verdict: gaps::Handling) -> Self {
         match verdict {
-            gaps::Verdict::Warned => Self::Warned,
-            gaps::Verdict::Refused => Self::Refused,
+            gaps::Handling::Warned => Self::Warned,
+            gaps::Handling::Refused => Self::Refused,
         }
     }
 }
@@ -136,7 +136,7 @@ pub(super) fn verdicts() -> BTreeMap<Name, Support> {
         if gap.condition.is_none() {
             names.extend(subject_names(gap));
         }
-        all.extend(names.into_iter().map(|name| (name, gap.verdict.into())));
+        all.extend(names.into_iter().map(|name| (name, gap.handling.into())));
     }
     let mut verdicts = BTreeMap::new();
     let mut repeated = Vec::new();
@@ -148,7 +148,7 @@ pub(super) fn verdicts() -> BTreeMap<Name, Support> {
     assert!(repeated.is_empty(), "these names have two verdicts: {repeated:?}");
     for gap in gaps::all().filter(|gap| gap.condition.is_some()) {
         for name in subject_names(gap) {
-            verdicts.entry(name).or_insert(gap.verdict.into());
+            verdicts.entry(name).or_insert(gap.handling.into());
         }
     }
     verdicts

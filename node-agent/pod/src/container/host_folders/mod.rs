@@ -113,7 +113,7 @@ pub(super) fn warnings(
             Denial::Read => "HostPathNotReadable",
             _ => "HostPathNotWritable",
         };
-        let ids = HostIds::of(accessor.user.uid, accessor.user.gid);
+        let ids = HostIds::read(accessor.user.uid, accessor.user.gid);
         let message = format!(
             "Container {} runs as UID {} and {}",
             accessor.container.name,

@@ -4,18 +4,18 @@
 use std::collections::HashSet;
 
 use skiff_netns_proxy::namespace_of;
-use skiff_tasks::shares::{Limits, Turns};
+use skiff_tasks::shares::{FairQueue, Limits};
 
 /// A queue that holds each `namespace/name` at most once.
 pub(super) struct Queue {
-    fair_queue: Turns<String>,
+    fair_queue: FairQueue<String>,
     queued: HashSet<String>,
 }
 
 impl Default for Queue {
     fn default() -> Self {
         Self {
-            fair_queue: Turns::new(Limits::new(1)),
+            fair_queue: FairQueue::new(Limits::new(1)),
             queued: HashSet::new(),
         }
     }

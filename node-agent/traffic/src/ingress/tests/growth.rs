@@ -14,7 +14,7 @@ impl Lookup for Chain {
     fn find(&self, id: &str, namespace: &str) -> impl Iterator<Item = Middleware> {
         std::iter::once(match id {
             "tenant-shared" => self.0.clone(),
-            _ => Middleware::of(namespace, &json!({"redirectScheme": {"scheme": "https"}})),
+            _ => Middleware::parse(namespace, &json!({"redirectScheme": {"scheme": "https"}})),
         })
     }
 
@@ -82,7 +82,7 @@ fn an_ingress_with_its_references_costs_what_its_size_suggests() {
             ]);
             let middleware: Value = objects.one("Middleware");
             let chain = meter.measure("middleware", || {
-                Chain(Middleware::of("tenant", &middleware["spec"]))
+                Chain(Middleware::parse("tenant", &middleware["spec"]))
             });
             let read = |ingress| {
                 let source = Source::new(ingress);

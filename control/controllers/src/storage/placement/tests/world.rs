@@ -255,7 +255,7 @@ impl World {
 }
 
 fn status_of(volume: &PersistentVolume) -> Status {
-    Status::of_volume(record::owner(volume), volume.annotations()).unwrap()
+    Status::from_annotations(record::owner(volume), volume.annotations()).unwrap()
 }
 
 fn scope<T: Object>() -> &'static str {

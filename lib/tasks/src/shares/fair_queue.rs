@@ -7,7 +7,7 @@ use std::{
 
 use crate::shares::Limits;
 
-/// Identifies an item of [`Turns`].
+/// Identifies an item of [`FairQueue`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket(u64);
 
@@ -21,7 +21,7 @@ struct Tenant<T> {
 }
 
 impl<T> Tenant<T> {
-    /// Returns the tenant's key in [`Turns::order`], if it has waiting items.
+    /// Returns the tenant's key in [`FairQueue::order`], if it has waiting items.
     fn rank(&self) -> Option<(usize, u64)> {
         (!self.waiting.is_empty()).then_some((self.running, self.since))
     }
@@ -29,7 +29,7 @@ impl<T> Tenant<T> {
 
 /// A fair queue: the waiting items of all tenants, and the number of items that each tenant has running.
 #[derive(Debug)]
-pub struct Turns<T> {
+pub struct FairQueue<T> {
     /// The limits, which may change at any time.
     pub limits: Limits,
     /// The tenants that have waiting or running items.
@@ -41,7 +41,7 @@ pub struct Turns<T> {
     clock: u64,
 }
 
-impl<T> Turns<T> {
+impl<T> FairQueue<T> {
     /// Creates an empty queue.
     pub fn new(limits: Limits) -> Self {
         Self {
