@@ -6,7 +6,7 @@
 use std::{
     fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    os::fd::BorrowedFd,
+    os::fd::{AsRawFd as _, BorrowedFd},
     time::{Duration, Instant},
 };
 

@@ -34,6 +34,7 @@ use self::{
     exchange::Exchange,
     facts::Facts,
     response::{Answer, ResponseBody},
+    text::Text,
 };
 use crate::{
     Fault,

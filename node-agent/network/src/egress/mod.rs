@@ -25,14 +25,13 @@ mod uplink;
 use std::{
     collections::HashMap,
     fmt, io,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr},
     sync::Arc,
 };
 
 use ipnet::{IpNet, Ipv4Net};
 use netlink_packet_route::route::RouteType;
 use skiff_netns_proxy::{Predialer, netns::Namespace, source::set_transparent, succession::Task};
-use socket2::Socket;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;

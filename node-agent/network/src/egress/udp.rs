@@ -10,6 +10,7 @@ use std::{
     collections::BTreeMap,
     io::{self, IoSliceMut},
     net::{IpAddr, SocketAddr},
+    os::fd::AsRawFd as _,
     sync::Arc,
     time::Duration,
 };

@@ -7,7 +7,6 @@ pub(crate) mod loopback;
 mod socket_lookup;
 
 use std::{
-    io,
     net::{IpAddr, Ipv4Addr},
     os::fd::{AsFd as _, OwnedFd},
     sync::Arc,

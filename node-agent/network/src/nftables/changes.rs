@@ -4,8 +4,9 @@ use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
 
 use super::{
     ACCEPT, Chain, ELEMENTS, Family, NEWCHAIN, NEWRULE, NEWSET, NEWSETELEM, NEWTABLE, RANGE_END, Rule,
-    SET_OF_RANGES, Set, after, message, octets, remove_requests, transact,
+    SET_OF_RANGES, Set, message, octets, remove_requests, transact,
 };
+use crate::address::after;
 use crate::{
     Error,
     netlink::{Attributes, Request},

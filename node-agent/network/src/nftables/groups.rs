@@ -6,7 +6,8 @@
 
 use std::net::IpAddr;
 
-use super::{Changes, End, Family, NETWORK_HEADER, Rule, after, octets, translation::PARTS};
+use super::{Changes, End, Family, NETWORK_HEADER, Rule, octets, translation::PARTS};
+use crate::address::after;
 use crate::netlink::Attributes;
 
 /// The type `integer` of the `nft` program.

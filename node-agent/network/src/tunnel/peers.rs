@@ -286,7 +286,7 @@ mod tests {
         let third = second.with(&[peer(1, "1.1.1.7:1")]);
         assert!(Arc::ptr_eq(third.by_key(&[1; 32]).unwrap(), &link));
         assert_eq!(link.endpoint(), "1.1.1.7:1".parse().unwrap());
-        let index = |peers: &Peers, key: u8| peers.by_key[&[key; 32]].0;
+        let index = |peers: &Peers, key: u8| peers.by_key[&[key; 32]].index;
         assert!(
             index(&second, 3) > index(&first, 2),
             "an index is never another peer's"

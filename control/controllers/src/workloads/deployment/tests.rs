@@ -423,6 +423,7 @@ async fn killed_after_any_write_and_started_again_it_ends_in_the_same_state() {
 }
 
 #[test]
+#[expect(clippy::disallowed_fields, reason = "the test sets the field")]
 fn zero_values_stored_by_release_0_1_0_start_no_rollout() {
     let canonical = typed(deployment("web", 1, "a"));
     let mut as_sent = canonical.clone();
