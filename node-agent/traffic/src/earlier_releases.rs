@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use k8s_openapi::api::core::v1::Node;
-use kube::{ResourceExt as _, client::Body};
+use kube::ResourceExt as _;
 use serde::Deserialize;
 use skiff_netns_proxy::Protocol;
 use skiff_protocol::{

@@ -25,7 +25,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use harness::{Need, Test};
 use skiff_netns_proxy::{
     self as proxy, Backend, Port, Protocol, Proxy, Service,

@@ -36,10 +36,10 @@ const UNUSED_DELAY: Duration = Duration::from_secs(600);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// A Middleware of the group with this index in [`GROUPS`].
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[derive(Clone, Debug, Deserialize)]
 struct Object<const GROUP: usize> {
     metadata: ObjectMeta,
+    #[serde(default)]
     spec: Value,
 }
 

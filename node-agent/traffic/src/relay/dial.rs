@@ -363,7 +363,7 @@ mod tests {
         let (_, mut connection) = authenticate(server, stream).await?;
         let (recycle, mut returned) = mpsc::unbounded_channel();
         loop {
-            let request = wire::read_request(&mut connection).await?;
+            wire::read_request(&mut connection).await?;
             let pause = *backend_delay.lock();
             sleep(pause).await;
             wire::answer(&mut connection, Ok(())).await?;

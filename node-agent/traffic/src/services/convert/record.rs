@@ -6,7 +6,7 @@ use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 use skiff_netns_proxy::dns::{self, NamedPort, ServiceRecord};
 use skiff_objects::ServiceFacts as _;
 
-use super::spec::{cluster_ips, protocol};
+use super::spec::protocol;
 
 /// Returns the DNS record of a Service.
 pub(crate) fn record(service: &Service, slices: &[&EndpointSlice]) -> ServiceRecord {
