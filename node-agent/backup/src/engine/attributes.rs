@@ -13,7 +13,6 @@ use rustix::{
     fs::{AtFlags, CWD, FileType, Timespec, Timestamps, XattrFlags},
     io::Errno,
 };
-use skiff_mirror::xattr::{self, Symlink};
 
 use super::{At as _, Error};
 
@@ -21,6 +20,20 @@ use super::{At as _, Error};
 const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
 const ACLS: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
 const NANOS: i128 = 1_000_000_000;
+
+/// Whether an extended attribute belongs to the data. Others, such as SELinux labels, belong to the host.
+///
+/// Unlike [`skiff_mirror::xattr`], backups keep `btrfs.*`, and have no limit on a file's attributes.
+fn is_portable(name: &[u8]) -> bool {
+    let of_host = [
+        "security.selinux",
+        "security.ima",
+        "security.evm",
+        "security.SMACK64",
+        "trusted.SGI_ACL_",
+    ];
+    !name.is_empty() && !of_host.iter().any(|start| name.starts_with(start.as_bytes()))
+}
 
 /// Returns the node of a file, without its content; `None` for a socket or device.
 pub(super) fn read(path: &Path, name: &OsStr, stat: &fs::Metadata) -> io::Result<Option<Node>> {
@@ -61,16 +74,35 @@ pub(super) fn read(path: &Path, name: &OsStr, stat: &fs::Metadata) -> io::Result
         links: if stat.is_dir() { 0 } else { stat.nlink() },
         ..Metadata::default()
     };
-    for (name, value) in xattr::read(path, Symlink::Itself)? {
-        let name = String::from_utf8(name)
+    let names = match sized(rustix::fs::llistxattr_query(path), |buffer| {
+        rustix::fs::llistxattr(path, buffer)
+    }) {
+        Err(Errno::NOTSUP) => Vec::new(),
+        names => names?,
+    };
+    for name in names.split(|&byte| byte == 0).filter(|name| is_portable(name)) {
+        let name = str::from_utf8(name)
             .map_err(|_| io::Error::other("the name of an extended attribute is not UTF-8"))?;
         // The attribute is built from JSON, because rustic does not export its type.
         let attribute = meta.extended_attributes.push_mut(serde_json::from_value(
             serde_json::json!({"name": name, "value": null}),
         )?);
-        attribute.value = Some(value);
+        attribute.value = Some(sized(rustix::fs::lgetxattr_query(path, name), |buffer| {
+            rustix::fs::lgetxattr(path, name, buffer)
+        })?);
     }
+    meta.extended_attributes.sort();
     Ok(Some(Node::new_node(name, kind, meta)))
+}
+
+fn sized(
+    size: Result<usize, Errno>,
+    get: impl Fn(&mut [u8]) -> Result<usize, Errno>,
+) -> Result<Vec<u8>, Errno> {
+    let mut buffer = vec![0; size?];
+    let length = if buffer.is_empty() { 0 } else { get(&mut buffer)? };
+    buffer.truncate(length);
+    Ok(buffer)
 }
 
 /// Removes the ACLs that a new directory has inherited, and would pass on.
@@ -98,7 +130,7 @@ pub(super) fn apply(path: &Path, node: &Node) -> Result<(), Error> {
     for attribute in meta
         .extended_attributes
         .iter()
-        .filter(|attribute| xattr::is_portable(attribute.name.as_bytes()))
+        .filter(|attribute| is_portable(attribute.name.as_bytes()))
     {
         let value = attribute.value.as_deref().unwrap_or_default();
         rustix::fs::lsetxattr(path, &attribute.name, value, XattrFlags::empty())
