@@ -563,6 +563,12 @@ fn switch(status: &mut Status) {
 }
 
 fn change_owner(status: &mut Status, to: String, id: Id, cause: Cause) {
+    // Only an owner inspects the backups. If the volume's settings name no repository, an owner that has the
+    // files does so only after a survey.
+    let found = status.copies(&status.owner).unwrap_or_default();
+    if status.awaits_survey() || found.iter().any(|copy| copy.kind == CopyKind::Backup) {
+        status.placement.survey = Some(id);
+    }
     retire_standbys(status, |standby| standby.node == to);
     let node = std::mem::replace(&mut status.owner, to);
     if node != status.owner {
