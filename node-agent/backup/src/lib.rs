@@ -298,7 +298,10 @@ impl<'a> Worker<'a> {
                     self.input.write_all(&worker::line(&permit)?).await.ok();
                 }
                 Message::Done(result) => return Ok(serde_json::from_value(result).map_err(io::Error::from)?),
-                Message::Failed(message, is_permanent) => {
+                Message::Failed {
+                    message,
+                    is_permanent,
+                } => {
                     return Err(Error::Failed {
                         message,
                         is_permanent,

@@ -73,8 +73,10 @@ pub(crate) enum Message {
     Permit(Operation, Option<String>),
     /// The result of a step.
     Done(Value),
-    /// The text of an error, and whether it is permanent.
-    Failed(String, bool),
+    Failed {
+        message: String,
+        is_permanent: bool,
+    },
 }
 
 pub(crate) fn line(value: &impl Serialize) -> io::Result<Vec<u8>> {
@@ -220,6 +222,9 @@ fn receive<T: serde::de::DeserializeOwned>(lines: &mpsc::Receiver<String>) -> T 
 }
 
 fn fail(message: String, is_permanent: bool) -> ! {
-    send(&Message::Failed(message, is_permanent));
+    send(&Message::Failed {
+        message,
+        is_permanent,
+    });
     exit(1)
 }
