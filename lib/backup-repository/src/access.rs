@@ -34,6 +34,7 @@ pub struct AccessRequest {
     /// The `Content-MD5` of an upload.
     pub checksum: Option<String>,
     /// Whether the agent obeys [`Grant::owner`]. Agents of release 0.5.0 do not.
+    /// Remove in the release after 0.6.0.
     #[serde(default)]
     pub checks_owner: bool,
 }
@@ -54,7 +55,8 @@ pub struct Grant {
     /// The namespace of the claim.
     pub namespace: String,
     /// Decides which of the backups belong to that namespace. Servers of release 0.5.0 name no owner, and
-    /// grant them all.
+    /// grant them all, which is the only reason for the `Option`.
+    /// Remove in the release after 0.6.0.
     #[serde(default)]
     pub owner: Option<Owner>,
     /// The claim whose backups these are.

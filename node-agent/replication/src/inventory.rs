@@ -180,6 +180,7 @@ async fn publish(
     let value = join_words(kept, names.chain(described));
     if annotation(known.as_deref()) != value.as_ref() {
         // A leader of release 0.5.0 needs `NODE_LINEAGE`, which a Node from an old backup lacks.
+        // Remove in the release after 0.6.0.
         let version = known.and_then(|node| node.resource_version());
         let patch = Patch::Merge(
             json!({"metadata": {"resourceVersion": version, "annotations": {INVENTORY: value, NODE_LINEAGE: "1"}}}),

@@ -139,6 +139,7 @@ pub async fn find(api: &Connection, repository: &str, namespace: &str, claim: &s
     for name in BTreeSet::from_iter(listing.problems.iter().map(|(name, _)| name.clone())) {
         // If this machine cannot read the repository either, the server's problem stays in the listing.
         // It also stays if the server is of release 0.5.0, which does not say whose the backups are.
+        // Remove in the release after 0.6.0.
         if !listing.owners.is_empty()
             && let Ok(secret) = repository::secret(api, &name).await
             && let Ok(definition) = Definition::from_secret(&secret)

@@ -43,7 +43,7 @@ pub struct Report {
     /// The directories and repositories that the node could not read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unknown: Vec<UnknownSource>,
-    /// The latest backups of earlier volumes of the claim's name.  They never dispute the volume.
+    /// The latest backups of earlier volumes of the claim's name. They never dispute the volume.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unrelated: Vec<HeldCopy>,
     /// The recovery for which the owner is about to set its volume aside. The recovery cannot be cancelled

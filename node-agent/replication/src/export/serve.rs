@@ -67,7 +67,7 @@ pub(crate) async fn listen(context: Arc<Context>, socket: PathBuf) {
     let (listener, user) = match bind(&socket) {
         Ok(bound) => bound,
         Err(error) => {
-            warn!( %error, "cannot listen, so no volume in use can be exported here");
+            warn!(%error, "cannot listen, so no volume in use can be exported here");
             return;
         }
     };

@@ -1,8 +1,9 @@
-//! Lets a pod use a provisioned volume only while this node owns it, no move has closed it, and the verdict
-//! on its claim is healthy.
+//! Lets a pod use a provisioned volume only while this node owns it, no move has closed it to new pods, and
+//! its claim's data is [healthy](State::Healthy).
 //!
-//! The object that led here may be out of date by the time the pod has its hold. So the object is read again
-//! afterwards, if the volume shows any trace of a handover. A move that begins later waits for the hold.
+//! The PersistentVolume may be out of date by the time the pod is recorded as a user of the volume. So it is
+//! read again afterwards, if the directory has a record of a move, failover or restore. A move that begins
+//! later waits until the pod has released the volume.
 
 use std::{collections::HashMap, path::PathBuf, time::Duration};
 
@@ -23,7 +24,7 @@ pub(crate) fn placement(volume: &PersistentVolume) -> Result<Placement, Error> {
     Ok(decode(volume.annotations(), PLACEMENT)?.unwrap_or_default())
 }
 
-/// Fails if the object lets no new pod on this node use the volume.
+/// Fails if the PersistentVolume lets no new pod on this node use the volume.
 pub(crate) async fn check(context: &Context, volume: &PersistentVolume) -> Result<(), Error> {
     let name = volume.name_any();
     let status = Status::from_annotations(&context.node.name, volume.annotations())?;
@@ -36,8 +37,7 @@ pub(crate) async fn check(context: &Context, volume: &PersistentVolume) -> Resul
     await_verdict(context, volume).await
 }
 
-/// Fails unless the verdict on the volume's claim is healthy. Waits briefly for an inspection that is under
-/// way.
+/// Fails unless the claim's data is healthy. Waits briefly if the node is still listing the claim's backups.
 pub(crate) async fn await_verdict(context: &Context, volume: &PersistentVolume) -> Result<(), Error> {
     let name = volume.name_any();
     let status = Status::from_annotations(&context.node.name, volume.annotations())?;
@@ -74,8 +74,8 @@ pub(crate) async fn await_verdict(context: &Context, volume: &PersistentVolume) 
     }
 }
 
-/// Confirms a hold, and returns the volume's directory. `was_held` is for a pod that had it before, and may
-/// be running.
+/// Checks the volume again once the pod is recorded as its user, and returns its directory. `was_held` is for
+/// a pod that was a user before, and may be running.
 pub(crate) async fn confirm(
     context: &Context,
     volume: &PersistentVolume,
@@ -83,14 +83,14 @@ pub(crate) async fn confirm(
 ) -> Result<PathBuf, Error> {
     let store = context.store();
     let name = volume.name_any();
-    let traces = unblock(move || match store.find_assigned(&name)? {
+    let records = unblock(move || match store.find_assigned(&name)? {
         Some(found) => Ok((
             found.closed()?.is_some(),
             !was_held && found.installed()?.is_some(),
         )),
         None => Ok::<_, StoreError>((false, false)),
     });
-    let (is_closed, was_installed) = traces.await?;
+    let (is_closed, was_installed) = records.await?;
     let store = context.store();
     let name = volume.name_any();
     if is_closed || was_installed {
