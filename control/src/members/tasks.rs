@@ -111,7 +111,8 @@ impl Membership {
                     ..mine
                 };
                 if mine != stored.record {
-                    tracing::info!(address = %mine.address, "announcing this member's address");
+                    let Record { address, version, .. } = &mine;
+                    tracing::info!(%address, %version, "updating this member's record");
                     record::put(&self.store, &mine, Some(stored.revision)).await?;
                     self.changed.notify_one();
                 }
