@@ -220,7 +220,8 @@ impl<'a> State<'a> {
     /// the reclaim policy.
     fn has_ending_snapshot(&self, volume: &Value) -> bool {
         const GROUP: &str = "snapshot.storage.k8s.io";
-        let name = text(&volume["metadata"]["annotations"][SNAPSHOT_CONTENT], "");
+        let annotations = &volume["metadata"]["annotations"];
+        let name = annotations[SNAPSHOT_CONTENT].as_str().unwrap_or_default();
         let Some(entry) = self.entry(GROUP, "volumesnapshotcontents", "", name) else {
             return false;
         };

@@ -153,7 +153,7 @@ fn why_not_restored(storage: &Storage, claim: &Value) -> Result<Option<String>, 
     if !text(claim, "spec.volumeName").is_empty() {
         return Ok(Some("cannot be combined with spec.volumeName".into()));
     }
-    super::volume_source::why_foreign(storage, claim)
+    super::volume_source::provisioner_mismatch(storage, claim)
 }
 
 fn why_ignored(storage: &Storage, object: &Value, is_claim: bool, key: &str) -> Option<String> {

@@ -1,8 +1,8 @@
 //! Refuses a new claim that asks another provisioner for the data of a volume of the built-in provisioner.
 //!
 //! No other provisioner can read that data. The sidecar of a CSI driver refuses a source that is not its
-//! driver's, and a provisioner that ignores `dataSource` gives the claim an empty volume. The binder makes
-//! the same check, for a class or a source that appears after the claim.
+//! driver's, and a provisioner that ignores `dataSource` gives the claim an empty volume. The controller that
+//! binds claims makes the same check, for a class or a source that appears after the claim.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ pub(super) fn check(attributes: &Attributes<'_>, claim: &Value) -> Result<(), St
     {
         return Ok(());
     }
-    let Some(problem) = why_foreign(storage, claim)? else {
+    let Some(problem) = provisioner_mismatch(storage, claim)? else {
         return Ok(());
     };
     let mut errors = Errors::new();
@@ -46,21 +46,21 @@ pub(super) fn check(attributes: &Attributes<'_>, claim: &Value) -> Result<(), St
 }
 
 /// Returns the reason for a refusal if the claim's class name leads to another provisioner.
-pub(super) fn why_foreign(storage: &Storage, claim: &Value) -> Result<Option<String>, Status> {
+pub(super) fn provisioner_mismatch(storage: &Storage, claim: &Value) -> Result<Option<String>, Status> {
     let name = class(claim);
-    let Some(foreign) =
+    let Some(other_class) =
         volumes::class_named(storage, name)?.filter(|class| class["provisioner"] != PROVISIONER)
     else {
         return Ok(None);
     };
     let classes = volumes::classes(storage)?;
     let example = match name_for_copy(name, &classes) {
-        Some(holder) => format!(", such as {holder:?}"),
+        Some(suitable) => format!(", such as {suitable:?}"),
         None => String::new(),
     };
     Ok(Some(format!(
         "needs a class of the provisioner {PROVISIONER}{example}, but the class {name:?} is of {}",
-        text(&foreign, "provisioner")
+        text(&other_class, "provisioner")
     )))
 }
 

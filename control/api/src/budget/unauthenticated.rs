@@ -1,9 +1,9 @@
 //! The budget of requests that wait without a known user, and so have no tenant to charge.
 //!
-//! [`UnauthenticatedBudget::serve`] wraps the whole work of a request, so it covers every wait: for an issuer's keys, for
-//! the store, for a seat or for the body of a join. A request that never waits is never charged, so a flood
-//! locks out no token that can be verified at once. When there is no room, the address that holds the most
-//! gives way, so floods from several addresses lock out no join either.
+//! [`UnauthenticatedBudget::serve`] wraps the whole work of a request, so it covers every wait: for an
+//! issuer's keys, for the store, for a seat or for the body of a join. A request that never waits is never
+//! charged, so a flood locks out no token that can be verified at once. When there is no room, the address
+//! that holds the most gives way, so floods from several addresses lock out no join either.
 
 use std::{
     collections::{BTreeMap, HashMap},
