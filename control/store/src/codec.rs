@@ -230,6 +230,27 @@ mod tests {
         }
     }
 
+    /// These bytes are on disks, so no release of prost may change them.
+    #[test]
+    fn numbers_keep_their_stored_form() {
+        let ten_bytes = |last: u8| [vec![0xff; 9], vec![last]].concat();
+        for (value, stored) in [
+            (0, vec![0]),
+            (127, vec![0x7f]),
+            (128, vec![0x80, 0x01]),
+            (300, vec![0xac, 0x02]),
+            (u64::MAX, ten_bytes(0x01)),
+        ] {
+            let mut encoded = Vec::new();
+            put_number(&mut encoded, value);
+            assert_eq!(encoded, stored);
+            assert_eq!(number(&mut Bytes::from(stored)), Ok(value));
+        }
+        for damaged in [Vec::new(), vec![0x80], ten_bytes(0x02), ten_bytes(0x81)] {
+            assert_eq!(number(&mut Bytes::from(damaged)), Err(DecodeError::Damaged));
+        }
+    }
+
     #[test]
     fn an_unknown_format_is_named() {
         assert_eq!(
