@@ -3,9 +3,10 @@
 //! lock).
 //!
 //! ```text
-//! leaves: Arc<[ k Arc<[e e e e]>, k Arc<[e e e]>, … ]>     keys ascend within and across leaves; no leaf is
-//! empty
+//! leaves: Arc<[ k Arc<[e e e e]>, k Arc<[e e e]>, … ]>
 //! ```
+//! Keys ascend within and across leaves, and no leaf is empty.
+//!
 //! A change copies only the parts that a clone still shares: at most one leaf (64 entries) and the list of
 //! leaves (40 bytes per leaf). The available persistent map crates have a licence or a size that this does
 //! not justify.

@@ -1,8 +1,9 @@
 //! Hands the load balancers over to another controller, such as MetalLB, under `--disable servicelb`.
 //!
 //! First the addresses that this controller has given are removed, because no node will serve them. Then the
-//! Service [`DISABLED_MARKER`] is created, which tells the nodes. From then on a node's address in a status
-//! is another controller's, and stays. A new leader repeats whichever step is unfinished.
+//! *marker*, the Service [`DISABLED_MARKER`], is created to tell the nodes that the built-in load balancer is
+//! off. From then on a node's address in a status is another controller's, and stays. A new leader repeats
+//! whichever step is unfinished.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
@@ -29,7 +30,7 @@ pub(super) fn is_marker(service: &Service) -> bool {
     (service.namespace(), service.name()) == DISABLED_MARKER
 }
 
-/// Remembers that the marker has existed, so that its deletion by a user costs no Service its address.
+/// Remembers that the marker has existed, so that no Service loses its address if a user deletes the marker.
 #[derive(Default)]
 pub(super) struct Handover(AtomicBool);
 
