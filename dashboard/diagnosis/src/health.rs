@@ -39,7 +39,7 @@ pub fn check(case: &Case, subject: &Subject, report: &mut Report) {
 fn read(case: &Case) -> Option<Health> {
     let evidence = &case.evidence;
     let mut answer = evidence.cache.document(skiff_health::PATH, POLL);
-    // A server of 0.5.0 has only the list of members. This goes with skiff_health's `earlier_releases`.
+    // A server of 0.5.0 has only the list of members. Remove in the release after 0.6.0.
     let lacks_path = matches!(answer.failure, Some(Failure::NotFound(_)));
     if lacks_path {
         answer = evidence.cache.document("/skiff/v1/members", POLL);

@@ -136,6 +136,7 @@ impl Findings {
                 );
             }
             if !facts.reports.contains_key(&id) {
+                // The advice to upgrade is for 0.5.0 only. Remove in the release after 0.6.0.
                 self.add(
                     Reason::HealthUnknown,
                     Subject::Member(id),
