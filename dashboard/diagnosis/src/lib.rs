@@ -1,5 +1,5 @@
-//! Finds and explains problems, for the dashboard ([`diagnose_namespace`], [`diagnose_object`]) and for `skiff why`
-//! ([`diagnose`]).
+//! Finds and explains problems, for the dashboard ([`diagnose_namespace`], [`diagnose_object`]) and for
+//! `skiff why` ([`diagnose`]).
 //!
 //! `scope` chooses the objects, and the other modules check them. `warnings` then adds the Warning events
 //! that still hold, and `remedies` has the remedy for each reason. The checks read the cache through

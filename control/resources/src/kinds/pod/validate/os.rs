@@ -54,12 +54,14 @@ pub(super) fn all(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
         }
         _ => errors.not_supported(&path.field("os"), os, &["linux", "windows"]),
     }
-    context(errors, path, spec, os);
-    each_container(path, spec, |path, container| context(errors, path, container, os));
+    security_context(errors, path, spec, os);
+    each_container(path, spec, |path, container| {
+        security_context(errors, path, container, os)
+    });
     host_process(errors, path, spec);
 }
 
-fn context(errors: &mut Errors, path: &Path<'_>, owner: &Value, os: &str) {
+fn security_context(errors: &mut Errors, path: &Path<'_>, owner: &Value, os: &str) {
     match os {
         "linux" => fields::forbid(
             errors,
@@ -119,12 +121,12 @@ fn user_name(name: &str) -> Vec<String> {
 
 fn host_process(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let setting = |owner| get(owner, HOST_PROCESS).and_then(Value::as_bool);
-    let of_pod = setting(spec);
+    let pod_setting = setting(spec);
     let mut any = false;
     let mut all = true;
     each_container(path, spec, |path, container| {
-        let is_on = setting(container).or(of_pod).unwrap_or_default();
-        if of_pod == Some(!is_on) {
+        let is_on = setting(container).or(pod_setting).unwrap_or_default();
+        if pod_setting == Some(!is_on) {
             let detail = format!(
                 "pod hostProcess value must be identical if both are specified, was {}",
                 !is_on
