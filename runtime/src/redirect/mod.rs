@@ -58,7 +58,7 @@ pub struct Redirect {
 pub(crate) struct Redirector(OwnedFd);
 
 impl Redirector {
-    /// Starts redirecting the calls of this process and its future children, or records the obstacle.
+    /// Starts redirecting the calls of this process and its future children, or records why it cannot.
     pub fn start(settings: &mut Redirect) -> Option<Self> {
         if settings.obstacle.is_some() {
             return None;
@@ -106,11 +106,11 @@ impl AsFd for Redirector {
 
 /// Runs the redirector's process, which first tries on a `socket` of the supervisor the calls that it will
 /// make on those of the pod.
-fn run(settings: &Redirect, link: &OwnedFd, supervisor: i32, socket: RawFd) -> io::Result<()> {
-    process::close_inherited(&[link.as_fd()])?;
+fn run(settings: &Redirect, connection: &OwnedFd, supervisor: i32, socket: RawFd) -> io::Result<()> {
+    process::close_inherited(&[connection.as_fd()])?;
     skiff_sys::title::set(c"skiff-connect")?;
     process::raise_fd_limit()?;
-    let trial = || {
+    let probe_syscalls = || {
         let copy = Caller::open(supervisor)?.file(socket);
         let copy = copy.context(|| "pidfd_getfd, which kernel.yama.ptrace_scope=3 forbids".into())?;
         descriptors::are_same(supervisor, socket, socket).context(|| "kcmp".into())?;
@@ -118,11 +118,11 @@ fn run(settings: &Redirect, link: &OwnedFd, supervisor: i32, socket: RawFd) -> i
             .context(|| "process_vm_readv".into())?;
         sockopt::namespace_cookie(copy.as_fd()).context(|| "SO_NETNS_COOKIE, which needs Linux 5.14".into())
     };
-    let host = match trial() {
-        Ok(host) => host,
-        Err(error) => return wire::send(link, &Err::<(), _>(Failure::from(error)), &[]),
+    let host_cookie = match probe_syscalls() {
+        Ok(cookie) => cookie,
+        Err(error) => return wire::send(connection, &Err::<(), _>(Failure::from(error)), &[]),
     };
-    wire::send(link, &Ok::<_, Failure>(()), &[])?;
-    let listener = wire::receive_fd(link)?;
-    server::serve(settings, link, &listener, host)
+    wire::send(connection, &Ok::<_, Failure>(()), &[])?;
+    let listener = wire::receive_fd(connection)?;
+    server::serve(settings, connection, &listener, host_cookie)
 }
