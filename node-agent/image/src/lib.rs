@@ -353,7 +353,7 @@ impl ImageStore {
         let found = index
             .lookup(reference)?
             .map(|(id, record)| self.leased_image(id, record));
-        // Removal checks for holders before it moves layers, so those that exist at this point stay. An image
+        // Removal checks for leases before it moves layers, so those that exist at this point stay. An image
         // with a layer that cannot be inspected counts as absent, and is pulled again.
         Ok(found.filter(|image| image.layers.iter().all(|layer| layer.is_dir())))
     }

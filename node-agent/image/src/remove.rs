@@ -24,7 +24,7 @@ use crate::{
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LeaseOwners {
     All,
-    /// Only this process, for a removal by name, because an agent also holds the images of pods that have
+    /// Only this process, for a removal by name, because an agent also leases the images of pods that have
     /// ended.
     ThisProcess,
 }
@@ -247,7 +247,7 @@ impl ImageStore {
         Ok(bytes)
     }
 
-    /// Moves layers to where they can be deleted gradually; `None` if one of them is held.
+    /// Moves layers to where they can be deleted gradually; `None` if one of them is leased.
     fn move_to_tmp(&self, layers: &[PathBuf], owners: LeaseOwners) -> Result<Option<Vec<PathBuf>>, Error> {
         let own = self.inner.locks.leases.lock();
         let exclusive = self.inner.locks.try_exclusive(layers, Purpose::Use);

@@ -114,7 +114,6 @@ pub(crate) fn with_resources(pod: &Pod, resources: &Resources) -> Pod {
 /// only the status tells.
 pub(crate) fn before_resize(pod: &Pod, view: &View) -> Option<Pod> {
     let is_pending = pod.condition(RESIZE_PENDING).is_some();
-
     let whole = view.pod_level.clone().or_else(|| {
         if !view.containers.is_empty() {
             return None;

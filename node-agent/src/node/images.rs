@@ -187,12 +187,12 @@ fn free_space(
     goal: fn(u64, u64) -> u64,
 ) -> Result<(), (&'static str, String)> {
     let failed = |message| ("ImageGCFailed", message);
-    // Holding the images protects them from removal, so nothing is removed if they cannot be held.
-    let hold = |names| store.lease_all(names).map_err(|error| failed(chain(&error)));
-    let used = hold(pod_images)?;
-    // The images of sleeping Services are held but not noted as used, which would make them too young to
+    // A lease protects an image from removal, so nothing is removed if the leases cannot be taken.
+    let lease = |names| store.lease_all(names).map_err(|error| failed(chain(&error)));
+    let used = lease(pod_images)?;
+    // The images of sleeping Services are leased but not noted as used, which would make them too young to
     // remove under disk pressure.
-    let _sleeping = hold(sleeping_images)?;
+    let _sleeping = lease(sleeping_images)?;
     // A failure is only logged, because this write fails on a full disk, where collection matters most.
     if let Err(error) = store.note_used(&used) {
         warn!(error = chain(&error), "failed to record which images are in use");

@@ -3,6 +3,7 @@
 //!
 //! `tar::Archive` splits pax records at newlines. Extended attributes are binary, so it fails on some file
 //! capabilities and loses the path, owner and size that follow them. It also expands holes.
+//!
 //! The parser of `tar-core` 0.1 refuses archives that users have: an attribute whose name is not UTF-8, a
 //! time before 1970, and a sparse file with its size in a pax record. It also drops the rest of a damaged
 //! pax header silently.

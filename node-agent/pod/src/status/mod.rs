@@ -126,7 +126,6 @@ fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestam
     let instance = view.containers.get(&container.name).unwrap_or(&fresh);
     let uid = pod::uid(pod);
     let id = |attempt| Some(model::container_id(uid, &container.name, attempt));
-
     let waiting_state = |reason: &str, message: Option<String>| ContainerState {
         waiting: Some(ContainerStateWaiting {
             reason: Some(reason.into()),

@@ -549,7 +549,7 @@ impl Worker {
         instance.hooking = false;
         let tasks = self.tasks_mut(&name);
         tasks.end_instance();
-        // A stop ends by itself now, once its call to the supervisor has returned.
+        // The stop is not aborted: it sees the exit, and ends once its call to the supervisor has returned.
         if let Some((stop, _)) = tasks.stop.take() {
             stop.detach();
         }
