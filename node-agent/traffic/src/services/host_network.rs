@@ -56,7 +56,9 @@ pub(crate) async fn attach(
         return Ok(());
     }
     let lowest = lowest_port(context);
-    let ports = pod.pod_ports();
+    // The limit applies to an ordinary init container too.
+    let containers = pod.init_and_main_containers();
+    let ports = containers.flat_map(|container| container.ports.iter().flatten());
     // The advice for the lowest port cures the others too.
     let first = ports
         .filter_map(|port| u16::try_from(port.container_port).ok())
