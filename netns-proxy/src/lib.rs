@@ -13,8 +13,7 @@
 //!
 //! The crate's own terms:
 //!
-//! - A *gate* counts and holds the clients of one Service, and a *demand* asks
-//!   to wake the Service.
+//! - A *gate* counts and holds the clients of one Service, and a *demand* asks to wake the Service.
 //! - A *fetch* is a request for endpoints that this node does not have yet.
 //! - The *predecessor* and the *successor* are the processes before and after this one in a graceful restart.
 //!   The *keeper* is the service manager, which stores listening sockets across a restart.

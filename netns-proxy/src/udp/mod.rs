@@ -235,7 +235,7 @@ pub(crate) struct Flows {
 }
 
 impl Flows {
-    /// Creates an empty table. `inside` says that the listener is at a cluster address.
+    /// Creates an empty table. `via` is the kind of address that the listener has.
     pub fn new(via: Via) -> Self {
         let pool = match via {
             Via::ClusterAddress => Pool::ClusterIp,

@@ -185,7 +185,7 @@ async fn listeners_are_handed_over_with_who_waits_and_closed_for_all_who_have_th
     Ok(())
 }
 
-/// Gives every listener on the host the same ruling.
+/// Gives every listener on the host the same decision.
 struct Uniform(parking_lot::Mutex<PortDecision>);
 
 impl PortGuard for Uniform {

@@ -151,7 +151,7 @@ mod tests {
     }
 
     /// Whether the packet's TCP checksum is right.
-    fn is_healthy(packet: &[u8]) -> bool {
+    fn has_valid_checksum(packet: &[u8]) -> bool {
         let start = pseudo_sum(packet, TCP, packet.len() - 20);
         fold(sum(start, &packet[20..])) == 0xffff
     }
@@ -166,7 +166,7 @@ mod tests {
         assert_eq!((protocol, from, to), (TCP, both().client, frontend));
         assert_eq!(rest[4..8], 1000_u32.to_be_bytes());
         assert_eq!(rest[13], SYN);
-        assert!(is_healthy(&packet));
+        assert!(has_valid_checksum(&packet));
     }
 
     #[test]
@@ -180,7 +180,7 @@ mod tests {
             (from, to, &rest[4..8]),
             (both().client, frontend, &77_u32.to_be_bytes()[..])
         );
-        assert!(is_healthy(&packet));
+        assert!(has_valid_checksum(&packet));
         assert_eq!(redirected(&unanswered[..39], frontend), None, "not all of it");
     }
 

@@ -18,7 +18,7 @@ use crate::{
 /// Name of the nftables table in the node namespace.
 pub(super) const TABLE: &str = "skiff-services";
 
-/// The map from protocol, address and port to slots, and the one from connections to their counts.
+/// The map from protocol, address and port to a round robin, and the one from connections to their counts.
 const FRONTENDS: &str = "fronts";
 const CONNECTIONS: &str = "connections";
 

@@ -67,7 +67,7 @@ pub async fn the_kernel_carries_what_pods_of_the_node_have_between_them() -> Res
         "{report:?}"
     );
 
-    // A backend that loses its turns keeps its connections, which do not depend on the proxy or its exit.
+    // A backend that loses its slots keeps its connections, which do not depend on the proxy or its exit.
     set(&backends[1..]).await?;
     for _ in 0..4 {
         ensure!(
@@ -116,7 +116,7 @@ pub async fn a_connection_the_kernel_gave_to_the_wrong_backend_gets_another_one(
     ensure!(report.retries >= 1 && report.failures == 0, "{report:?}");
     ensure!(report.backends[0].failing, "{report:?}");
 
-    // It listens again, and gets turns once the proxy has seen it.
+    // It listens again, and gets slots once the proxy has seen it.
     refusing.serve_tcp(80, "refusing").await?;
     let both = async {
         loop {

@@ -5,7 +5,8 @@ use std::{collections::HashSet, sync::Arc};
 use skiff_ingress::{Certificate, Host};
 use x509_parser::extensions::GeneralName;
 
-/// The names are parsed once, because every translation checks them against many hosts.
+/// A certificate and its DNS names. They are parsed once, because each rebuild of the routes checks them
+/// against many hosts.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct NamedCertificate {
     pub certificate: Certificate,

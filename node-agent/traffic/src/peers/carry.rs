@@ -62,6 +62,6 @@ async fn carry(context: Arc<Context>, network: Arc<PodNetwork>, node: String) {
             let ended = network.carry(&node, stream, CarryUntil::Direct).await;
             info!(?ended, "stopped relaying packets through the server");
         }
-        Err(error) => debug!( %error, "no stream for packets"),
+        Err(error) => debug!(%error, "no stream for packets"),
     }
 }

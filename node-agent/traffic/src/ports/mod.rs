@@ -1,7 +1,7 @@
 //! The one table that says who owns each address, protocol and port of the host.
 //!
 //! ```text
-//! configuration, Services, pods, Ingress, Gateways ──claims──► table ─► rules ─► results ─┬─► the proxy's listeners, and its events
+//! configuration, Services, pods, Ingress, Gateways ──claims──► table ─► rules ─► results ──┬─► the proxy's listeners, and its events
 //!                                                                ▲▼                        ├─► the status of load balancers
 //!                                                               file                       └─► registries: whom a pull trusts
 //! ```

@@ -1,4 +1,4 @@
-//! Tests of the verdicts, with a simulated DNS. Nothing is dialled.
+//! Tests of the address checks, with a simulated DNS. Nothing is dialled.
 
 use std::collections::BTreeMap;
 

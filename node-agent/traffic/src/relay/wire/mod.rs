@@ -36,8 +36,8 @@ const DATA: u8 = b'D';
 const END: u8 = b'E';
 
 const HEADER_BYTES: usize = 4;
-/// The largest payload of a data frame, which is all that the header can express. No reader
-/// buffers a whole frame.
+/// The largest payload of a data frame, which is all that the header can express. No reader buffers a whole
+/// frame.
 const MAX_DATA_BYTES: usize = 0xff_ffff;
 /// The largest payload of a request or a reply, which is a line of text.
 const MAX_LINE_BYTES: usize = 256;
