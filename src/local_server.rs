@@ -75,10 +75,19 @@ impl LocalServer {
     }
 
     /// Whether the server that has last started here is of release 0.4.0 or an earlier one. Those did not
-    /// record the address that they listen on, and 0.1.0 wrote no record at all.
+    /// record the address that they listen on.
     pub fn is_too_old(paths: &Paths) -> bool {
-        let found = FORMAT.read::<Self>(&paths.run.join(names::SERVER_ADDRESS));
-        paths.ca_key().exists() && !matches!(found, Ok(Some(server)) if server.listening.is_some())
+        if !paths.ca_key().exists() {
+            return false;
+        }
+        match FORMAT.read::<Self>(&paths.run.join(names::SERVER_ADDRESS)) {
+            Ok(Some(server)) => server.listening.is_none(),
+            // Release 0.1.0 wrote no record. A later server lacks one while it starts or if it fails early,
+            // but releases since 0.3.0 pair the directories before they start any process.
+            Ok(None) => !paths.is_paired(),
+            // The record is torn or of a later release.
+            Err(_) => false,
+        }
     }
 
     /// Returns `None` unless a server with this data directory has started since the machine did.

@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn another_binary_is_too_old_unless_its_server_has_recorded_where_it_listens() {
+    fn another_binary_is_too_old_only_if_its_records_are_those_of_an_old_release() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path().join("data"), dir.path().join("run"));
         for dir in [paths.pki(), paths.data.join("store"), paths.run.clone()] {
@@ -246,6 +246,11 @@ mod tests {
             .unwrap();
 
         let without_record = observe(monitor);
+        let pair = serde_json::json!({"version": 1, "run_dir": paths.run});
+        fs::write(paths.data.join("run-dir.json"), pair.to_string()).unwrap();
+        let starting = observe(monitor);
+        record(r#","version":999"#);
+        let later_release = observe(monitor);
         record(r#","listening":"127.0.0.1:1""#);
         let with_listener = observe(monitor);
         record("");
@@ -253,6 +258,8 @@ mod tests {
         child.kill().unwrap();
         child.wait().unwrap();
         assert!(matches!(without_record, State::TooOld), "{without_record:?}");
+        assert!(matches!(starting, State::Running(_)), "{starting:?}");
+        assert!(matches!(later_release, State::Running(_)), "{later_release:?}");
         assert!(matches!(with_listener, State::Running(_)), "{with_listener:?}");
         assert!(matches!(without_listener, State::TooOld), "{without_listener:?}");
         assert!(matches!(observe(None), State::Stopped));
