@@ -25,8 +25,11 @@ const FORMAT: Format = Format {
 struct RecordFile {
     #[serde(flatten)]
     slots: Slots,
-    /// The settings as flags, which are all that releases 0.3.0 and 0.4.0 have recorded.
-    #[serde(default, skip_serializing)]
+    /// The settings as flags, which are all that releases 0.3.0 and 0.4.0 have recorded. The list is
+    /// written empty, because a running server of 0.5.0 reads the record for its backups and needs the field.
+    ///
+    /// Remove in the release after 0.6.0. That applies only to the writing.
+    #[serde(default)]
     options: Vec<String>,
     /// Absent if one of those releases wrote the file.
     #[serde(default)]

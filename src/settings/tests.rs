@@ -460,6 +460,16 @@ fn the_flags_in_the_units_of_release_0_4_0_are_recovered() {
     assert_eq!(flags_in_unit("agent"), "--local-only --max-pods=37");
 }
 
+/// Remove in the release after 0.6.0.
+#[test]
+fn the_record_has_the_field_that_a_running_server_of_0_5_0_requires() {
+    let machine = Machine::new(None);
+    machine.start("--local-only").unwrap();
+    let written = std::fs::read(machine.paths.data.join(names::RECORD)).unwrap();
+    let written: serde_json::Value = serde_json::from_slice(&written).unwrap();
+    assert!(written["version"] == 1 && written["options"].is_array());
+}
+
 #[test]
 fn a_record_that_has_only_flags_counts_for_the_next_start() {
     let machine = Machine::new(None);
