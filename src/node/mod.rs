@@ -69,8 +69,8 @@ pub fn name(given: Option<&str>, paths: &Paths) -> Result<String> {
     Ok(name)
 }
 
-/// Returns the agent's settings without those that only a running agent needs: its name, its key, its use of
-/// loopback, its mounts, and the registries file.
+/// Returns the agent's settings without those that only a running agent needs: its name, its key, its
+/// loopback settings, its mounts, and the registries file.
 pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &FixedSettings) -> skiff_node_agent::Config {
     skiff_node_agent::Config {
         data_dir: paths.data.join("agent"),
@@ -142,8 +142,8 @@ mod tests {
                 .unwrap()
                 .serialize_pem(),
         };
-        let place = pki::ServerEndpoint::only("https://127.0.0.1:6443");
-        let kubeconfig = pki::kubeconfig("", &[place], pki::CLUSTER, "system:node:known", &identity);
+        let server = pki::ServerEndpoint::only("https://127.0.0.1:6443");
+        let kubeconfig = pki::kubeconfig("", &[server], pki::CLUSTER, "system:node:known", &identity);
         pki::write_private(&paths.node_kubeconfig(), &kubeconfig).unwrap();
         assert_eq!(name(None).unwrap(), "known");
         assert_eq!(name(Some("new")).unwrap(), "new");
