@@ -112,7 +112,9 @@ impl Engine {
         if let Some(owner) = &self.grant.owner {
             snapshot.tags.add(format!("{NAMESPACE_TAG}{}", owner.uid));
         }
+        // rustic_core 0.13 compares inodes only if it is told to ignore them.
         let parent = ParentOptions::default()
+            .ignore_inode(true)
             .force(parent.is_none())
             .parents(Vec::from_iter(parent));
         let options = BackupOptions::default().parent_opts(parent);

@@ -121,7 +121,7 @@ impl Engine {
         }
         self.check_distinct_ids()?;
         let options = PruneOptions::default()
-            .keep_marked(grace)
+            .keep_delete(grace)
             .max_repack(LimitOption::Percentage(MAX_REPACK_PERCENT))
             .max_unused(LimitOption::Percentage(MAX_UNUSED_PERCENT));
         let repository = self.repository()?;
@@ -139,7 +139,6 @@ impl Engine {
                 .packs
                 .iter()
                 .chain(&index.packs_to_delete)
-                .chain(&index.packs_to_recover)
                 .flat_map(|pack| &pack.blobs)
             {
                 if blob.tpe == BlobType::Tree {
