@@ -42,15 +42,12 @@ struct Releases {
 }
 
 impl Releases {
-    /// Whether the old release has persistent volumes, which came with 0.2.0.
-    fn old_has_volumes(&self) -> Result<bool> {
-        Ok(run(Command::new(&self.old).arg("--version"))?.succeeds()?.trim() != "skiff 0.1.0")
-    }
-
-    /// Whether the old release has `skiff up --nodes`, which came with 0.3.0.
-    fn old_has_local_nodes(&self) -> Result<bool> {
+    /// Whether the old release is `0.MINOR.0` or a later one. Volumes came with 0.2.0, their copies with
+    /// 0.3.0, and only 0.5.0 may run beside this release.
+    fn old_is_at_least(&self, minor: u32) -> Result<bool> {
         let version = run(Command::new(&self.old).arg("--version"))?.succeeds()?;
-        Ok(!matches!(version.trim(), "skiff 0.1.0" | "skiff 0.2.0-dev"))
+        let found: u32 = version.split('.').nth(1).context("a version")?.parse()?;
+        Ok(found >= minor)
     }
 
     fn copy() -> Result<Self> {

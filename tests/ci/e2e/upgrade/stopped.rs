@@ -1,8 +1,9 @@
-//! Clusters that any earlier release has stopped, and that this one starts.
+//! Clusters of any earlier release, which this one starts once they are stopped. Those of a release before
+//! the previous one are refused while they run.
 
 use anyhow::Result;
 use rustix::process::Signal;
-use skiff_tests::{Lan, User, eventually};
+use skiff_tests::{Lan, Role, User, eventually};
 
 use super::{
     Releases,
@@ -14,9 +15,13 @@ use super::{
     volumes::Volumes,
     workload::Workload,
 };
+use crate::{has, same};
 
 skiff_tests::cases! {
-    ordinary: a_stopped_cluster_of_skiff_up_opens, three_stopped_servers_and_two_nodes_open;
+    ordinary:
+        a_stopped_cluster_of_skiff_up_opens,
+        three_stopped_servers_and_two_nodes_open,
+        a_server_and_an_agent_that_are_too_old_are_refused_and_keep_their_pods;
 }
 
 fn a_stopped_cluster_of_skiff_up_opens(user: User) -> Result<()> {
@@ -29,9 +34,13 @@ fn a_stopped_cluster_of_skiff_up_opens(user: User) -> Result<()> {
     let workload = Workload::start(&host, &[host.name()])?;
     let volumes = Volumes::start(&releases, &host, &[&host])?;
     let before = Inventory::take(&host)?;
-    host.down().succeeds()?;
-
     host.install(&releases.new)?;
+    if !releases.old_is_at_least(5)? {
+        has(&host.skiff("up").fails(1)?, &["0.4.0 or earlier", "down`"])?;
+        workload.check()?;
+    }
+
+    host.down().succeeds()?;
     host.up(host.node_options()).succeeds()?;
     workload.check_traffic()?;
     volumes.check_reopened()?;
@@ -85,4 +94,42 @@ fn three_stopped_servers_and_two_nodes_open(user: User) -> Result<()> {
     }
     volumes.check_still_managed()?;
     snapshot_restores(&lan.host(user)?, first, &snapshot, &before)
+}
+
+fn a_server_and_an_agent_that_are_too_old_are_refused_and_keep_their_pods(user: User) -> Result<()> {
+    const STEP: &str = "upgrade that machine to 0.5.0 first, or stop the whole cluster";
+    let releases = Releases::copy()?;
+    if releases.old_is_at_least(5)? {
+        skiff_test_skip::unavailable("the older release may run beside this one");
+        return Ok(());
+    }
+    let lan = Lan::new()?;
+    let [server, node, joining] = [lan.host(user)?, lan.host(user)?, lan.host(user)?];
+    for host in [&server, &node, &joining] {
+        host.install(&releases.old)?;
+    }
+    server.serve("")?;
+    node.join(&server, "")?;
+    server.wait_nodes_ready(&[&node])?;
+    let workload = Workload::start(&server, &[node.name()])?;
+    let containers = node.processes_with(Role::Container);
+
+    server.install(&releases.new)?;
+    server.end("server", Signal::TERM)?;
+    server.serve("")?;
+    eventually("the event about the agent", || {
+        let events = server.kubectl("get events --field-selector reason=ReleaseTooOld");
+        has(&events.succeeds()?, &[node.name(), STEP])
+    })?;
+    let token = server.skiff("token --server").succeeds()?;
+    let refused = joining.skiff(["server", "--join", &server.url(), "--token", token.trim()]);
+    has(&refused.fails(1)?, &[STEP])?;
+    same(server.skiff("server list").succeeds()?.lines().count(), 2)?;
+    same(node.processes_with(Role::Container), containers)?;
+
+    node.end("agent", Signal::TERM)?;
+    node.install(&releases.new)?;
+    node.down().succeeds()?;
+    node.join(&server, "")?;
+    workload.check_traffic()
 }

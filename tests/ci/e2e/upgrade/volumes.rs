@@ -31,7 +31,7 @@ impl<'c> Volumes<'c> {
     pub fn start(releases: &Releases, cluster: &'c Cluster, nodes: &[&'c Host]) -> Result<Self> {
         let volumes = Self {
             ns: cluster.namespace()?,
-            nodes: if releases.old_has_volumes()? {
+            nodes: if releases.old_is_at_least(2)? {
                 nodes.to_vec()
             } else {
                 Vec::new()
@@ -51,7 +51,7 @@ impl<'c> Volumes<'c> {
 
     /// Gives the first volume a standby copy on the second node, and a backup, if the old release has those.
     pub fn protect(&self, releases: &Releases) -> Result<Option<TempDir>> {
-        if !releases.old_has_local_nodes()? {
+        if !releases.old_is_at_least(3)? {
             return Ok(None);
         }
         let dir = tempfile::Builder::new()
