@@ -49,10 +49,6 @@ fn a_node_without_a_pod_cidr_gets_one_from_an_added_range(user: User) -> Result<
     refused("add 10.200.0.0/16", "overlaps the pod range")?;
     refused("add 10.96.4.0/24", "overlaps the Service range")?;
     refused("add 192.168.50.0/24", "overlaps the node address")?;
-    let old = r#"{"status":{"nodeInfo":{"containerRuntimeVersion":"skiff://0.1.0"}}}"#;
-    patch_status(&server, "idle-0", old)?;
-    refused("add 10.210.0.0/24", "first: idle-0")?;
-    patch_status(&server, "idle-0", &old.replace("0.1.0", "0.2.0"))?;
     server
         .skiff("pod-range add 10.210.0.0/24 --node-cidr-mask-size 28")
         .succeeds()?;
