@@ -121,7 +121,7 @@ async fn a_server_before_0_5_0_is_refused_at_its_join_and_as_a_member() {
     let pki = Pki::open(&dir.path().join("pki")).unwrap();
     let join = async |release: &str| {
         let request = serde_json::json!({"token": pki.server_token(), "name": "other", "address": "127.0.0.1:1",
-            "key": pki.member_key_hash().unwrap(), "version": {"release": release, "log_format": 1}, "fixed": {}});
+            "key": "0".repeat(64), "version": {"release": release, "log_format": 1}, "fixed": {}});
         let body = request.to_string().into();
         member
             .membership
@@ -134,7 +134,17 @@ async fn a_server_before_0_5_0_is_refused_at_its_join_and_as_a_member() {
     assert!(record::get(&member.store, 2).is_none());
     assert_eq!(join("0.5.0-dev").await.unwrap()["id"], 2);
 
-    let tls = Tls::start(&pki, 2, SystemTime::now()).unwrap();
+    // The test has only one key pair, with which no second server can join.
+    let third = record::Record {
+        id: 3,
+        name: "third".into(),
+        address: ([127, 0, 0, 1], 2).into(),
+        key: pki.member_key_hash().unwrap(),
+        removing: false,
+        version: Version::current(),
+    };
+    record::put(&member.store, &third, None).await.unwrap();
+    let tls = Tls::start(&pki, 3, SystemTime::now()).unwrap();
     for (version, code) in [
         (None, 426),
         (Some("0.4.0-dev; log-format=1"), 426),

@@ -481,7 +481,11 @@ mod tests {
     /// Returns the other member's end of a stream on which it has sent a message.
     async fn heard(peers: &Arc<Peers>) -> DuplexStream {
         let (mut theirs, ours) = tokio::io::duplex(1024);
-        peers.accept(OTHER, StreamKind::Raft, &Announcement::default(), Box::new(ours));
+        let announced = Announcement {
+            address: None,
+            version: Version::current().to_string(),
+        };
+        peers.accept(OTHER, StreamKind::Raft, &announced, Box::new(ours));
         let message = Message {
             from: OTHER,
             ..Message::default()
@@ -513,7 +517,7 @@ mod tests {
         let stream = heard(&peers).await;
         assert!(peers.was_heard_since(OTHER, before));
         assert!(!peers.was_heard_since(OTHER, Instant::now()));
-        assert_eq!(peers.version(OTHER), Some(Version::default()));
+        assert_eq!(peers.version(OTHER), Some(Version::current()));
         drop(stream);
         until(|| !peers.is_alive(OTHER)).await;
         assert_eq!(peers.version(OTHER), None);

@@ -204,9 +204,9 @@ fn a_foreign_folder_gets_the_command_that_cures_it(cluster: &Cluster) -> Result<
     }
     // The node itself cannot create the sub-paths `new` and `newer`.
     for (name, uid, sub_path, end) in [
-        ("user", 1001, "sub", "s/sub'"),
-        ("root", 0, "new", "s/new'"),
-        ("deep", 1001, "newer/sub", "s/newer/sub'"),
+        ("user", 1001, "sub", "s/sub\""),
+        ("root", 0, "new", "s/new\""),
+        ("deep", 1001, "newer/sub", "s/newer/sub\""),
     ] {
         ns.apply(&[writer(name, uid, sub_path)?])?;
         let command = eventually("the warning", || {
@@ -230,7 +230,7 @@ fn a_foreign_folder_gets_the_command_that_cures_it(cluster: &Cluster) -> Result<
     eventually("the warning", || {
         has(
             &events("HostPathNotReadable", "hidden")?,
-            &["`sudo setfacl -m u:", "s/closed'`"],
+            &["`sudo setfacl -m u:", "s/closed\"`"],
         )
     })?;
     remove_volume(&ns, &volume)

@@ -211,13 +211,14 @@ async fn traffic_is_unknown_while_a_ready_node_does_not_report() -> anyhow::Resu
     create(&admin, &format!("{DEFAULT}/services"), service).await?;
     let routes = json!({"routes": [{"ingress": "default/site", "service": "default/web", "requests": 1}]});
     mock_node::start(&cluster, "serving", move |_| Some(routes.clone())).await?;
-    mock_node::start(&cluster, "without-ingress", |_| None).await?;
+    mock_node::start(&cluster, "not-found", |_| None).await?;
     create(&admin, "/api/v1/nodes", json!({"metadata": {"name": "silent"}})).await?;
     let old = "2020-01-01T00:00:00Z";
     let now = &*format!("{:.0}", jiff::Timestamp::now());
     for (node, ready, since, code) in [
         ("silent", "True", now, 200),
-        ("without-ingress", "True", old, 200),
+        ("not-found", "True", old, 503),
+        ("not-found", "False", old, 200),
         ("silent", "True", old, 503),
         ("silent", "False", old, 200),
         ("silent", "Unknown", old, 200),

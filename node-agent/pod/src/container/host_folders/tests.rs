@@ -157,7 +157,7 @@ fn a_command_is_quoted_and_recursive_only_for_data() {
             Denial::Write,
             "/a/it's $x",
             Place::Data,
-            Some(r"sudo chown -R 7:8 '/a/it'\''s $x'"),
+            Some(r#"sudo chown -R 7:8 "/a/it's "'$x'"#),
         ),
         (
             Denial::ChangeOwner,
