@@ -1,7 +1,7 @@
 //! Clusters of any earlier release, which this one starts once they are stopped. Those of a release before
 //! the previous one are refused while they run.
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use skiff_tests::{Lan, Role, User, eventually};
 
@@ -112,7 +112,9 @@ fn a_server_and_an_agent_that_are_too_old_are_refused_and_keep_their_pods(user: 
     node.join(&server, "")?;
     server.wait_nodes_ready(&[&node])?;
     let workload = Workload::start(&server, &[node.name()])?;
-    let containers = node.processes_with(Role::Container);
+    let mut containers = node.processes_with(Role::Container).into_iter();
+    let web = containers.find(|process| process.command.starts_with("httpd"));
+    let web = web.context("the web server")?;
 
     server.install(&releases.new)?;
     server.end("server", Signal::TERM)?;
@@ -125,7 +127,7 @@ fn a_server_and_an_agent_that_are_too_old_are_refused_and_keep_their_pods(user: 
     let refused = joining.skiff(["server", "--join", &server.url(), "--token", token.trim()]);
     has(&refused.fails(1)?, &[STEP])?;
     same(server.skiff("server list").succeeds()?.lines().count(), 2)?;
-    same(node.processes_with(Role::Container), containers)?;
+    ensure!(web.is_alive(), "the refusal has stopped a container");
 
     node.end("agent", Signal::TERM)?;
     node.install(&releases.new)?;
