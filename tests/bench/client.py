@@ -50,17 +50,17 @@ def short_of(count, wanted):
     return None if count >= wanted else f"{count} of {wanted}"
 
 
-def exchange(connection, method, path, body=None):
-    """Sends one request, and returns the status and the bytes of the response. A PATCH is a JSON merge patch."""
+def exchange(connection, method, path, body=None, headers=None):
+    """Sends one request, and returns the status and the bytes of the response. A PATCH is a JSON merge patch by default."""
     content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
-    connection.request(method, path, json.dumps(body).encode() if body else None, {"Content-Type": content_type})
+    connection.request(method, path, json.dumps(body).encode() if body else None, {"Content-Type": content_type, **(headers or {})})
     response = connection.getresponse()
     return response.status, response.read()
 
 
-def checked(connection, method, path, body=None):
+def checked(connection, method, path, body=None, headers=None):
     """Returns the bytes of a successful response."""
-    status, text = exchange(connection, method, path, body)
+    status, text = exchange(connection, method, path, body, headers)
     if status >= 300:
         raise Failure(f"{method} {path}: {status}: {text[:500].decode(errors='replace')}")
     return text
@@ -146,9 +146,11 @@ def is_ready(node_or_pod):
 
 
 def collection(manifest):
-    """The path at which a namespaced object is created."""
+    """The path at which an object is created."""
     root = "apis" if "/" in manifest["apiVersion"] else "api"
-    return f"/{root}/{manifest['apiVersion']}/namespaces/{manifest['metadata']['namespace']}/{manifest['kind'].lower()}s"
+    scope = f"namespaces/{manifest['metadata']['namespace']}/" if "namespace" in manifest["metadata"] else ""
+    plural = re.sub("sss$", "sses", re.sub("cys$", "cies", manifest["kind"].lower() + "s"))
+    return f"/{root}/{manifest['apiVersion']}/{scope}{plural}"
 
 
 def path_of(manifest):

@@ -38,7 +38,7 @@ def restart_inside(logs: pathlib.Path | None) -> int:
             for pid in pathlib.Path(f"/proc/{child.pid}/task/{child.pid}/children").read_text().split():
                 os.kill(int(pid), signal.SIGKILL)
 
-        for number in (signal.SIGINT, signal.SIGTERM):
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, end)
         code = child.wait()
         for folder in ("data/logs", "data/agent/logs"):

@@ -87,7 +87,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.close_connection |= not is_whole
 
     def do_GET(self) -> None:
-        match self.path.strip("/").split("/"):
+        match self.path.partition("?")[0].strip("/").split("/"):
             case ["v2"]:
                 self.answer(200, b"{}")
             case ["v2", "whole" | "broken", name, "manifests", _]:

@@ -25,7 +25,8 @@ CHECKS = [
     Job("lint", [".ci/lint"]),
     Job("dependencies", [".ci/deny"]),
     Job("runner", [sys.executable, "-m", "unittest", "discover", "--start-directory", "tests/ci/runner"]),
-    Job("benchmarks", [sys.executable, "-B", "-m", "unittest", "tests.bench.soak.test_verdict", "tests.bench.test_tables"]),
+    Job("benchmarks", [sys.executable, "-B", "-m", "unittest", "tests.bench.soak.test_verdict", "tests.bench.test_tables",
+                       "tests.bench.test_breadth"]),
 ]
 SCRIPTS = ["tests/oci/crun-suite", "tests/ci/packages", "tests/ci/first-run", "tests/ci/action"]
 # This script adds a user. That replaces /etc/subuid, which would undo the bind mounts that end-to-end tests
