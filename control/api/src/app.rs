@@ -72,7 +72,7 @@ impl App {
         let mut extensions = self.usage.extensions();
         extensions.extend(self.aggregator.extensions(&self.registry));
         let extensions = Arc::new(extensions);
-        let build = |catalog| Discovery::new(catalog, extensions.clone());
+        let build = |catalog, _: Option<&Discovery>| Discovery::new(catalog, extensions.clone());
         self.discovery.get(
             self.registry.catalog(),
             |known| known.extensions == extensions,
@@ -80,9 +80,14 @@ impl App {
         )
     }
 
-    /// The OpenAPI documents of the current catalog.
+    /// The OpenAPI documents of the current catalog and APIServices.
     pub(crate) fn openapi(&self) -> Arc<OpenApi> {
-        self.openapi.get(self.registry.catalog(), |_| true, OpenApi::new)
+        let aggregated = self.aggregator.openapi_documents(&self.registry);
+        self.openapi.get(
+            self.registry.catalog(),
+            |known| known.aggregated == aggregated,
+            |catalog, earlier| OpenApi::new(&catalog, aggregated.clone(), earlier),
+        )
     }
 
     /// Returns the user of an OpenID Connect token, or the reason for a refusal; `None` for any other token.
@@ -110,22 +115,24 @@ impl<T> Default for PerCatalog<T> {
 }
 
 impl<T> PerCatalog<T> {
-    /// `is_current` checks the other inputs of the value.
+    /// `is_current` checks the other inputs of the value. `build` also gets the value that it replaces.
     fn get(
         &self,
         catalog: Arc<Catalog>,
         is_current: impl Fn(&T) -> bool,
-        build: impl FnOnce(Arc<Catalog>) -> T,
+        build: impl FnOnce(Arc<Catalog>, Option<&T>) -> T,
     ) -> Arc<T> {
         let mut cached = self.0.lock();
         match &*cached {
             Some((generation, value)) if *generation >= catalog.generation() && is_current(value) => {
                 value.clone()
             }
-            _ => cached
-                .insert((catalog.generation(), Arc::new(build(catalog))))
-                .1
-                .clone(),
+            earlier => {
+                let generation = catalog.generation();
+                let value = Arc::new(build(catalog, earlier.as_ref().map(|(_, value)| &**value)));
+                *cached = Some((generation, value.clone()));
+                value
+            }
         }
     }
 }

@@ -157,10 +157,8 @@ async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
         _ => {
             app.registry.refresh_catalog().await;
             if path.starts_with("/openapi/") {
-                let aggregated = app.aggregator.openapi_documents(&app.registry);
-                return app
-                    .openapi()
-                    .answer(&app.registry, &aggregated, &path, headers, &call.query);
+                return crate::openapi::answer(&app.registry, || app.openapi(), &path, headers, &call.query)
+                    .await;
             }
             app.discovery()
                 .answer(&path, headers, &call.query)?

@@ -235,17 +235,17 @@ fn types_without(fields: impl Iterator<Item = (&'static str, &'static str)>) -> 
 }
 
 /// One value for each version, made on first use.
-pub(crate) struct PerVersion<T>(LazyLock<BTreeMap<KubernetesVersion, OnceLock<T>>>);
+struct PerVersion<T>(LazyLock<BTreeMap<KubernetesVersion, OnceLock<T>>>);
 
 impl<T> PerVersion<T> {
-    pub(crate) const fn new() -> Self {
+    const fn new() -> Self {
         Self(LazyLock::new(|| {
             let versions = KubernetesVersion::all();
             versions.map(|version| (version, OnceLock::new())).collect()
         }))
     }
 
-    pub(crate) fn get_or_init(&self, version: KubernetesVersion, make: impl FnOnce() -> T) -> &T {
+    fn get_or_init(&self, version: KubernetesVersion, make: impl FnOnce() -> T) -> &T {
         self.0[&version].get_or_init(make)
     }
 }

@@ -115,14 +115,32 @@ pub(crate) fn with_type(
     content_type: &'static str,
     headers: &HeaderMap,
 ) -> Response<Body> {
-    let gzip = bytes.len() >= GZIP_FROM && takes_gzip(headers);
-    let (bytes, encoded) = if gzip { compress(bytes) } else { (bytes, false) };
-    let mut response = plain(Body::full(bytes), content_type);
-    *response.status_mut() = StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    if encoded {
-        mark_as_gzip(&mut response);
+    Encoded::new(bytes, headers).into_response(code, content_type)
+}
+
+/// A body that is ready to be sent, also to later clients that accept the same encodings.
+#[derive(Clone)]
+pub(crate) struct Encoded {
+    pub(crate) bytes: Bytes,
+    pub(crate) is_gzip: bool,
+}
+
+impl Encoded {
+    /// Compresses a body if that is worthwhile, and if a request with these headers accepts it.
+    pub(crate) fn new(bytes: Bytes, headers: &HeaderMap) -> Self {
+        let gzip = bytes.len() >= GZIP_FROM && takes_gzip(headers);
+        let (bytes, is_gzip) = if gzip { compress(bytes) } else { (bytes, false) };
+        Self { bytes, is_gzip }
     }
-    response
+
+    pub(crate) fn into_response(self, code: u16, content_type: &'static str) -> Response<Body> {
+        let mut response = plain(Body::full(self.bytes), content_type);
+        *response.status_mut() = StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        if self.is_gzip {
+            mark_as_gzip(&mut response);
+        }
+        response
+    }
 }
 
 fn mark_as_gzip(response: &mut Response<Body>) {
@@ -204,7 +222,8 @@ fn compress(bytes: Bytes) -> (Bytes, bool) {
     let mut encoder =
         flate2::write::GzEncoder::new(Vec::with_capacity(bytes.len() / 4), flate2::Compression::fast());
     match encoder.write_all(&bytes).and_then(|()| encoder.finish()) {
-        Ok(out) => (out.into(), true),
+        // Caches weigh a body by its length, so it keeps no spare capacity.
+        Ok(out) => (out.into_boxed_slice().into(), true),
         // The uncompressed body is as good an answer.
         Err(_) => (bytes, false),
     }

@@ -11,8 +11,8 @@ const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 /// The part of a [`Row`] that only a custom resource has.
 #[derive(Clone, Debug)]
 pub struct CustomRow<'a> {
-    /// The `openAPIV3Schema` of the resource.
-    pub schema: &'a Value,
+    /// The `openAPIV3Schema` of the resource, as JSON.
+    pub schema: &'a [u8],
     /// The kind of its list.
     pub list_kind: &'a str,
 }
@@ -23,9 +23,9 @@ pub(super) fn type_name(row: &Row<'_>, kind: &str) -> String {
     parts.join(".")
 }
 
-/// Both schemas, by name.
-pub(super) fn schemas(row: &Row<'_>, custom: &CustomRow<'_>, format: Format) -> [(String, Value); 2] {
-    let mut object = custom.schema.clone();
+/// The schema of the kind.
+pub(super) fn object(row: &Row<'_>, custom: &CustomRow<'_>, format: Format) -> serde_json::Result<Value> {
+    let mut object: Value = serde_json::from_slice(custom.schema)?;
     // kubectl would refuse the fields that it does not know.
     if format == Format::V2 && object[PRESERVE] == true {
         object = json!({"type": "object"});
@@ -33,16 +33,23 @@ pub(super) fn schemas(row: &Row<'_>, custom: &CustomRow<'_>, format: Format) -> 
         add_type_and_metadata(&mut object, format, OBJECT_META);
         adapt(&mut object, format);
     }
+    Ok(with_kind(object, row, row.kind))
+}
+
+/// The schema of the kind's list.
+pub(super) fn list(row: &Row<'_>, custom: &CustomRow<'_>, format: Format) -> Value {
     let name = type_name(row, row.kind);
     let items = json!({"type": "array", "items": format.reference(&name), "description": format!("List of {}.", row.plural)});
     let mut list = json!({"type": "object", "required": ["items"], "properties": {"items": items},
         "description": format!("{} is a list of {}", custom.list_kind, row.kind)});
     add_type_and_metadata(&mut list, format, LIST_META);
-    [(row.kind, object), (custom.list_kind, list)].map(|(kind, mut schema)| {
-        schema["x-kubernetes-group-version-kind"] =
-            json!([{"group": row.group, "version": row.version, "kind": kind}]);
-        (type_name(row, kind), schema)
-    })
+    with_kind(list, row, custom.list_kind)
+}
+
+fn with_kind(mut schema: Value, row: &Row<'_>, kind: &str) -> Value {
+    schema["x-kubernetes-group-version-kind"] =
+        json!([{"group": row.group, "version": row.version, "kind": kind}]);
+    schema
 }
 
 fn add_type_and_metadata(schema: &mut Value, format: Format, metadata: &str) {

@@ -6,14 +6,21 @@
 use prost::encoding::{WireType, encode_key, encode_varint};
 use serde_json::Value;
 
-/// A message being written. Embedded messages are written apart and copied in: documents are made seldom.
+use super::V2Document;
+
+/// A message being written. Small embedded messages are written apart and copied in.
 #[derive(Default)]
-struct Message(Vec<u8>);
+pub(super) struct Message(Vec<u8>);
 
 impl Message {
-    fn bytes(&mut self, field: u32, bytes: &[u8]) {
+    /// The key and the length that precede the content of a field.
+    fn head(&mut self, field: u32, length: usize) {
         encode_key(field, WireType::LengthDelimited, &mut self.0);
-        encode_varint(bytes.len() as u64, &mut self.0);
+        encode_varint(length as u64, &mut self.0);
+    }
+
+    fn bytes(&mut self, field: u32, bytes: &[u8]) {
+        self.head(field, bytes.len());
         self.0.extend_from_slice(bytes);
     }
 
@@ -42,6 +49,14 @@ impl Message {
 
     fn message(&mut self, field: u32, message: Message) {
         self.bytes(field, &message.0);
+    }
+
+    /// Turns the bytes from `start` on into an embedded message, so that a large one needs no second buffer.
+    fn enclose(&mut self, field: u32, start: usize) {
+        let end = self.0.len();
+        self.head(field, end - start);
+        let head_length = self.0.len() - end;
+        self.0[start..].rotate_right(head_length);
     }
 
     /// A name and a value, as maps are encoded.
@@ -78,24 +93,24 @@ fn any(value: &Value) -> Message {
     message
 }
 
-pub(super) fn document(document: &Value) -> Vec<u8> {
+pub(super) fn document(document: V2Document<'_, Message>) -> serde_json::Result<Vec<u8>> {
     let mut message = Message::default();
-    message.member(1, document, "swagger");
+    message.text(1, document.swagger);
     let mut info = Message::default();
-    info.member(1, &document["info"], "title");
-    info.member(2, &document["info"], "version");
+    info.member(1, &document.info, "title");
+    info.member(2, &document.info, "version");
     message.message(2, info);
-    let mut paths = Message::default();
-    for (name, item) in members(&document["paths"]) {
-        paths.named(2, name, path_item(item));
+    let paths = message.0.len();
+    for (name, item) in document.paths {
+        message.named(2, &name, item);
     }
-    message.message(8, paths);
-    let mut definitions = Message::default();
-    for (name, value) in members(&document["definitions"]) {
-        definitions.named(1, name, schema(value));
+    message.enclose(8, paths);
+    let definitions = message.0.len();
+    for (name, value) in document.definitions.iter() {
+        message.named(1, name, schema(&value?));
     }
-    message.message(9, definitions);
-    for requirement in document["security"].as_array().into_iter().flatten() {
+    message.enclose(9, definitions);
+    for requirement in document.security.as_array().into_iter().flatten() {
         let mut security = Message::default();
         for (name, scopes) in members(requirement) {
             let mut list = Message::default();
@@ -105,7 +120,7 @@ pub(super) fn document(document: &Value) -> Vec<u8> {
         message.message(12, security);
     }
     let mut definitions = Message::default();
-    for (name, value) in members(&document["securityDefinitions"]) {
+    for (name, value) in members(&document.security_definitions) {
         let mut key = Message::default();
         for (field, member) in [(1, "type"), (2, "name"), (3, "in"), (4, "description")] {
             key.member(field, value, member);
@@ -113,10 +128,10 @@ pub(super) fn document(document: &Value) -> Vec<u8> {
         definitions.named(1, name, wrapped(2, key));
     }
     message.message(13, definitions);
-    message.0
+    Ok(message.0)
 }
 
-fn path_item(item: &Value) -> Message {
+pub(super) fn path_item(item: &Value) -> Message {
     let mut message = Message::default();
     for (field, method) in [(2, "get"), (3, "put"), (4, "post"), (5, "delete"), (8, "patch")] {
         if let Some(value) = item.get(method) {

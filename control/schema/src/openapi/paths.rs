@@ -1,7 +1,7 @@
 //! The paths of the API with their operations: the verbs of each resource, and their parameters and
 //! responses.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
@@ -53,18 +53,23 @@ struct Target<'a> {
 }
 
 /// Writes paths and collects the schemas they need.
-pub(super) struct Paths<'s> {
+pub(super) struct Paths<'s, 'a> {
     format: Format,
-    schemas: &'s mut Schemas,
+    schemas: &'s mut Schemas<'a>,
 }
 
-impl<'s> Paths<'s> {
-    pub(super) fn new(format: Format, schemas: &'s mut Schemas) -> Paths<'s> {
+impl<'s, 'a> Paths<'s, 'a> {
+    pub(super) fn new(format: Format, schemas: &'s mut Schemas<'a>) -> Self {
         Paths { format, schemas }
     }
 
-    pub(super) fn build<'a>(mut self, rows: impl Iterator<Item = &'a Row<'a>>) -> Map<String, Value> {
-        let mut paths = Map::new();
+    /// Returns the path items, which pass through `encode` row by row.
+    pub(super) fn build<P>(
+        mut self,
+        rows: impl Iterator<Item = &'a Row<'a>>,
+        encode: fn(&Value) -> serde_json::Result<P>,
+    ) -> serde_json::Result<BTreeMap<String, P>> {
+        let mut paths = BTreeMap::new();
         let mut groups = BTreeSet::new();
         // Every client expects these, whether an operation refers to them or not.
         for name in [DELETE_OPTIONS, STATUS, WATCH_EVENT, PATCH] {
@@ -72,13 +77,17 @@ impl<'s> Paths<'s> {
         }
         for row in rows {
             groups.insert((row.group, row.version));
-            self.row(row, &mut paths);
+            let mut items = Map::new();
+            self.row(row, &mut items);
+            for (path, item) in items {
+                paths.insert(path, encode(&item)?);
+            }
         }
         for (group, version) in groups {
             let (path, item) = self.discovery(group, version);
-            paths.insert(path, item);
+            paths.insert(path, encode(&item)?);
         }
-        paths
+        Ok(paths)
     }
 
     /// `/apis/apps/v1/`: the resources of the group.
@@ -98,7 +107,7 @@ impl<'s> Paths<'s> {
         )
     }
 
-    fn row<'a>(&mut self, row: &'a Row<'a>, paths: &mut Map<String, Value>) {
+    fn row(&mut self, row: &'a Row<'a>, paths: &mut Map<String, Value>) {
         let base = format!("/{}", group_path(row.group, row.version));
         let namespace = if row.namespaced {
             "/namespaces/{namespace}"

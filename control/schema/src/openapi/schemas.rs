@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ListMeta, ObjectMeta};
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
+use serde::ser::{Error as _, Serialize, SerializeMap as _, Serializer};
 use serde_json::{Map, Value, json};
 
 use super::{CustomRow, Row, custom, roots::ROOTS};
@@ -35,19 +36,28 @@ impl Format {
     }
 }
 
-/// Collects the schemas that a document refers to.
-pub(super) struct Schemas {
-    format: Format,
-    wanted: BTreeSet<&'static str>,
-    custom: Map<String, Value>,
+/// The input of one schema.
+enum Source<'a> {
+    Struct(&'static Struct),
+    /// A built-in type that is no struct.
+    Special,
+    Custom(&'a Row<'a>, &'a CustomRow<'a>),
+    CustomList(&'a Row<'a>, &'a CustomRow<'a>),
 }
 
-impl Schemas {
-    pub(super) fn new(format: Format) -> Schemas {
+/// Collects the schemas that a document refers to.
+pub(super) struct Schemas<'a> {
+    format: Format,
+    wanted: BTreeSet<&'static str>,
+    custom: BTreeMap<String, Source<'a>>,
+}
+
+impl<'a> Schemas<'a> {
+    pub(super) fn new(format: Format) -> Self {
         Schemas {
             format,
             wanted: BTreeSet::new(),
-            custom: Map::new(),
+            custom: BTreeMap::new(),
         }
     }
 
@@ -68,14 +78,20 @@ impl Schemas {
     }
 
     /// Adds a custom kind and its list.
-    pub(super) fn add_custom(&mut self, row: &Row<'_>, schema: &CustomRow<'_>) {
+    pub(super) fn add_custom(&mut self, row: &'a Row<'a>, schema: &'a CustomRow<'a>) {
         self.add(custom::OBJECT_META);
         self.add(custom::LIST_META);
-        self.custom.extend(custom::schemas(row, schema, self.format));
+        self.custom.extend([
+            (custom::type_name(row, row.kind), Source::Custom(row, schema)),
+            (
+                custom::type_name(row, schema.list_kind),
+                Source::CustomList(row, schema),
+            ),
+        ]);
     }
 
-    /// Returns the added schemas and all that they refer to, by name.
-    pub(super) fn build(mut self, types: &Subset) -> Map<String, Value> {
+    /// Returns the added schemas and all that they refer to.
+    pub(super) fn resolve(mut self, types: &Subset) -> Definitions<'a> {
         let mut pending = Vec::from_iter(self.wanted.iter().copied());
         while let Some(name) = pending.pop() {
             let fields = types.named(name).map_or(&[][..], |of| of.fields);
@@ -85,16 +101,48 @@ impl Schemas {
                 }
             }
         }
-        let descriptions = Descriptions::for_types(&self.wanted);
-        let mut schemas = self.custom;
+        let mut sources = self.custom;
         for name in &self.wanted {
-            let schema = match types.named(name) {
-                Some(of) => object(of, self.format, &descriptions),
-                None => special(name, self.format, &descriptions),
-            };
-            schemas.insert((*name).to_owned(), schema);
+            let source = types.named(name).map_or(Source::Special, Source::Struct);
+            sources.insert((*name).to_owned(), source);
         }
-        schemas
+        Definitions {
+            format: self.format,
+            descriptions: Descriptions::for_types(&self.wanted),
+            sources,
+        }
+    }
+}
+
+/// The schemas of a document. Each is built when it is written, and dropped before the next.
+pub(super) struct Definitions<'a> {
+    format: Format,
+    descriptions: Descriptions,
+    sources: BTreeMap<String, Source<'a>>,
+}
+
+impl Definitions<'_> {
+    /// Builds the schemas, in the order of their names.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&String, serde_json::Result<Value>)> {
+        self.sources.iter().map(|(name, source)| {
+            let schema = match *source {
+                Source::Struct(of) => Ok(object(of, self.format, &self.descriptions)),
+                Source::Special => Ok(special(name, self.format, &self.descriptions)),
+                Source::Custom(row, schema) => custom::object(row, schema, self.format),
+                Source::CustomList(row, schema) => Ok(custom::list(row, schema, self.format)),
+            };
+            (name, schema)
+        })
+    }
+}
+
+impl Serialize for Definitions<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(Some(self.sources.len()))?;
+        for (name, schema) in self.iter() {
+            map.serialize_entry(name, &schema.map_err(S::Error::custom)?)?;
+        }
+        map.end()
     }
 }
 

@@ -82,7 +82,7 @@ fn rows() -> Vec<Row<'static>> {
 }
 
 fn v3_of(group: &str) -> Value {
-    serde_json::from_slice(&v3(group, "v1", &rows(), Edition::LATEST)).unwrap()
+    serde_json::from_slice(&v3(group, "v1", &rows(), Edition::LATEST).unwrap()).unwrap()
 }
 
 fn references<'a>(value: &'a Value, found: &mut BTreeSet<&'a str>) {
@@ -114,7 +114,7 @@ fn every_reference_leads_somewhere() {
             assert!(document.pointer(name.trim_start_matches('#')).is_some(), "{name}");
         }
     }
-    let document: Value = serde_json::from_slice(&v2(&rows(), Edition::LATEST)).unwrap();
+    let document: Value = serde_json::from_slice(&v2(&rows(), Edition::LATEST).unwrap()).unwrap();
     let mut found = BTreeSet::new();
     references(&document, &mut found);
     assert!(found.len() > 100);
@@ -235,7 +235,7 @@ fn every_type_and_field_of_the_main_kinds_is_described() {
 
 #[test]
 fn the_index_names_documents_by_their_hash() {
-    let document = v3("apps", "v1", &rows(), Edition::LATEST);
+    let document = v3("apps", "v1", &rows(), Edition::LATEST).unwrap();
     let index = v3_index([("apis/apps/v1", hash(&document).as_str())]);
     let url = index["paths"]["apis/apps/v1"]["serverRelativeURL"]
         .as_str()
@@ -243,7 +243,7 @@ fn the_index_names_documents_by_their_hash() {
     let (path, hash) = url.split_once("?hash=").unwrap();
     assert_eq!(path, "/openapi/v3/apis/apps/v1");
     assert_eq!(hash.len(), 128);
-    assert_eq!(v3("apps", "v1", &rows(), Edition::LATEST), document);
+    assert_eq!(v3("apps", "v1", &rows(), Edition::LATEST).unwrap(), document);
 }
 
 /// The fields of a protobuf message: number and bytes (of varints: their value).
@@ -278,8 +278,8 @@ fn fields(mut bytes: &[u8]) -> Vec<(u64, Vec<u8>)> {
 
 #[test]
 fn the_protobuf_document_holds_what_the_json_one_holds() {
-    let document: Value = serde_json::from_slice(&v2(&rows(), Edition::LATEST)).unwrap();
-    let encoded = fields(&v2_protobuf(&rows(), Edition::LATEST));
+    let document: Value = serde_json::from_slice(&v2(&rows(), Edition::LATEST).unwrap()).unwrap();
+    let encoded = fields(&v2_protobuf(&rows(), Edition::LATEST).unwrap());
     let get = |field: u64| {
         encoded
             .iter()
@@ -321,6 +321,6 @@ fn the_protobuf_document_holds_what_the_json_one_holds() {
 
 #[test]
 fn no_document_has_an_empty_list_which_go_would_drop() {
-    let document = v3("", "v1", &rows(), Edition::LATEST);
+    let document = v3("", "v1", &rows(), Edition::LATEST).unwrap();
     assert!(!str::from_utf8(&document).unwrap().contains("\":[]"));
 }

@@ -28,7 +28,7 @@ fn definitions() -> Map<String, Value> {
             custom: None,
         }
     });
-    let document = openapi::v2(&rows.collect::<Vec<_>>(), openapi::Edition::LATEST);
+    let document = openapi::v2(&rows.collect::<Vec<_>>(), openapi::Edition::LATEST).unwrap();
     let document: Value = serde_json::from_slice(&document).unwrap();
     document["definitions"].as_object().unwrap().clone()
 }
