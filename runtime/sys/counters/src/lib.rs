@@ -26,6 +26,8 @@ static HAS_BLOCK_COUNTS: AtomicBool = AtomicBool::new(false);
 // These have no destructor and need no initialization, so the allocator can use them at any time.
 thread_local! {
     static BYTES: Cell<u64> = const { Cell::new(0) };
+    static LIVE_BYTES: Cell<isize> = const { Cell::new(0) };
+    static PEAK_BYTES: Cell<isize> = const { Cell::new(0) };
     static COMPARISONS: Cell<u64> = const { Cell::new(0) };
     static BLOCKS: [Cell<u32>; BLOCK_COUNTERS] = const { [const { Cell::new(0) }; BLOCK_COUNTERS] };
 }
@@ -35,6 +37,8 @@ thread_local! {
 pub struct Counts {
     /// The bytes that were allocated, whether or not they were freed.
     pub bytes: u64,
+    /// The most by which the allocated bytes exceeded the freed ones at any moment.
+    pub peak_bytes: usize,
     /// The comparisons of strings of which one has a digit. Generated names have digits and field names
     /// seldom do, so the many lookups of fields in JSON do not hide a search.
     pub comparisons: u64,
@@ -56,6 +60,8 @@ fn reset() {
         BLOCKS.with(|blocks| blocks.iter().for_each(|block| block.set(0)));
     }
     BYTES.set(0);
+    LIVE_BYTES.set(0);
+    PEAK_BYTES.set(0);
     COMPARISONS.set(0);
 }
 
@@ -63,6 +69,7 @@ fn reset() {
 fn read() -> Counts {
     let mut counts = Counts {
         bytes: BYTES.get(),
+        peak_bytes: PEAK_BYTES.get().unsigned_abs(),
         comparisons: COMPARISONS.get(),
         blocks: Vec::new(),
     };
@@ -82,6 +89,12 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 fn add_bytes(size: usize) {
     BYTES.set(BYTES.get().wrapping_add(size as u64));
+    LIVE_BYTES.set(LIVE_BYTES.get().wrapping_add_unsigned(size));
+    PEAK_BYTES.set(PEAK_BYTES.get().max(LIVE_BYTES.get()));
+}
+
+fn free_bytes(size: usize) {
+    LIVE_BYTES.set(LIVE_BYTES.get().wrapping_sub_unsigned(size));
 }
 
 // SAFETY: each call goes to `System` with the caller's guarantees. Counting neither allocates nor unwinds.
@@ -99,12 +112,14 @@ unsafe impl GlobalAlloc for CountingAllocator {
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        free_bytes(layout.size());
         // SAFETY: see above.
         unsafe { System.dealloc(block, layout) }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         add_bytes(size.saturating_sub(layout.size()));
+        free_bytes(layout.size().saturating_sub(size));
         // SAFETY: see above.
         unsafe { System.realloc(block, layout, size) }
     }

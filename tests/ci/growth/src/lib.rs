@@ -14,6 +14,8 @@ mod grow;
 mod lists;
 mod meter;
 mod objects;
+#[cfg(test)]
+mod openapi;
 mod report;
 mod rules;
 mod scenario;
