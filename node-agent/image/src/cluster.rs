@@ -3,7 +3,7 @@
 
 use std::{io, time::Duration};
 
-use futures::TryStreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _, future::ready};
 use skiff_protocol::image::Blob;
 
 use crate::{
@@ -137,15 +137,17 @@ impl ImageStore {
         Ok(())
     }
 
-    async fn save_blob(&self, mut chunks: Chunks, blob: &Blob) -> io::Result<()> {
-        let mut writer = self.on_disk(Self::create_blob).await?;
-        while let Some(chunk) = chunks.try_next().await?
-            && writer.length() <= blob.size
-        {
-            writer = self
-                .on_disk(move |_| writer.append(&chunk).map(|()| writer))
-                .await?;
-        }
+    async fn save_blob(&self, chunks: Chunks, blob: &Blob) -> io::Result<()> {
+        let writer = self.on_disk(Self::create_blob).await?;
+        // A node that sends more than the blob's size is cut off, and what it has sent fails the digest.
+        let size = blob.size;
+        let mut received = 0;
+        let chunks = chunks.try_take_while(move |chunk| {
+            let is_wanted = received <= size;
+            received += chunk.len() as u64;
+            ready(Ok(is_wanted))
+        });
+        let writer = writer.receive(chunks.boxed()).await?;
         let key = BlobKey::pushed(&blob.digest)?;
         self.on_disk(move |_| writer.commit(&key, key.id())).await
     }

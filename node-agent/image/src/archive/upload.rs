@@ -1,7 +1,7 @@
 //! Lists the blobs and manifests that a push of an archive sends: all platforms that the archive has, with
 //! their digests unchanged.
 
-use std::{collections::BTreeMap, io};
+use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use skiff_protocol::image::{INDEX_TYPE, MANIFEST_TYPE, is_digest};
 use super::{Archive, LocalImage, Section, files::blob_path};
 use crate::{
     Error,
-    layer::{GZIP_MAGIC, HashingReader, is_compressed},
+    layer::{self, GZIP_MAGIC, is_compressed},
     manifest::{Document, sha256},
     platform::Host,
 };
@@ -153,14 +153,12 @@ impl Archive {
             let file = self.files.open(path)?;
             let magic = file.magic()?;
             layers.push(if is_compressed(&magic) {
-                let mut hashing = HashingReader::new(file.clone());
-                io::copy(&mut hashing, &mut io::sink())?;
                 let kind = if magic.starts_with(GZIP_MAGIC) {
                     "layer.v1.tar+gzip"
                 } else {
                     "layer.v1.tar+zstd"
                 };
-                add(kind, hashing.finish(), file)
+                add(kind, layer::digest(file.clone())?, file)
             } else {
                 add("layer.v1.tar", diff_id.clone(), file)
             });

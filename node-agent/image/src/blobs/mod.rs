@@ -11,7 +11,10 @@ use std::{
     collections::{BTreeSet, HashSet},
     fs::File,
     io::{self, Write as _},
-    os::unix::fs::{FileExt as _, MetadataExt as _},
+    os::{
+        fd::AsFd as _,
+        unix::fs::{FileExt as _, MetadataExt as _},
+    },
     path::PathBuf,
     sync::{Arc, Weak},
     time::SystemTime,
@@ -19,18 +22,20 @@ use std::{
 
 use bytes::Bytes;
 use futures::{
-    StreamExt as _,
+    FutureExt as _, StreamExt as _,
+    future::try_join,
     stream::{self, BoxStream},
 };
 use sha2::{Digest as _, Sha256};
 use skiff_protocol::image::{is_digest, is_id, repository};
 use tempfile::NamedTempFile;
-use tokio::sync::watch;
+use tokio::{io::AsyncReadExt as _, sync::watch};
+use tokio_util::io::StreamReader;
 
 use crate::{
     ImageStore,
     index::Index,
-    layer::HashingReader,
+    layer,
     manifest::{Manifest, sha256},
 };
 
@@ -38,6 +43,10 @@ pub(crate) const DIRECTORIES: [&str; 3] = [PULLED, PUSHED, pins::PINS];
 const PULLED: &str = "blobs/pulled";
 const PUSHED: &str = "blobs/pushed";
 const CHUNK_BYTES: u64 = 256 << 10;
+/// The bytes of a received blob that are written in one blocking call. A blob has two batches in memory.
+const BATCH_BYTES: usize = 512 << 10;
+/// A received blob is sent to the disk in steps of this size, so that its sync has little left to wait for.
+const WRITEBACK_BYTES: u64 = 4 << 20;
 /// Blobs leave this much of the disk free, or a tenth of it if that is less: twice the default eviction
 /// threshold.
 const RESERVE_BYTES: u64 = 2 << 30;
@@ -151,7 +160,7 @@ impl BlobReader {
     }
 }
 
-/// A blob that is being written. Dropping it deletes the file. All methods block.
+/// A blob that is being written. Dropping it deletes the file. All methods but `receive` block.
 pub struct BlobWriter {
     store: ImageStore,
     file: NamedTempFile,
@@ -179,6 +188,29 @@ impl BlobWriter {
         self.hash.update(bytes);
         self.extent
             .send_modify(|extent| extent.length += bytes.len() as u64);
+        Ok(())
+    }
+
+    /// Appends a stream to a blob of cluster images. Each batch is hashed and written while the next arrives.
+    pub async fn receive(mut self, chunks: Chunks) -> io::Result<Self> {
+        let store = self.store.clone();
+        let mut reader = StreamReader::new(chunks.fuse());
+        let mut batch = read_batch(&mut reader).await;
+        while !batch.as_ref().is_ok_and(Vec::is_empty) {
+            // A failed read goes to the blocking thread too, because deleting a large file takes long.
+            let written = store.on_disk(move |_| self.append_with_writeback(&batch?).map(|()| self));
+            (self, batch) = try_join(written, read_batch(&mut reader).map(Ok)).await?;
+        }
+        Ok(self)
+    }
+
+    fn append_with_writeback(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let steps = self.length() / WRITEBACK_BYTES;
+        self.append(bytes)?;
+        if self.length() / WRITEBACK_BYTES > steps {
+            // This is only a head start. The sync in `commit` reports every failed write.
+            let _ = skiff_sys::range::start_writeback(self.file.as_fd(), 0, 0);
+        }
         Ok(())
     }
 
@@ -216,6 +248,13 @@ impl BlobWriter {
         self.extent.send_modify(|extent| extent.is_complete = true);
         Ok(())
     }
+}
+
+/// Reads [`BATCH_BYTES`], or fewer at the end. The bytes are copied, so that small chunks pin no buffers.
+async fn read_batch(reader: impl tokio::io::AsyncRead + Unpin) -> io::Result<Vec<u8>> {
+    let mut batch = Vec::with_capacity(BATCH_BYTES);
+    reader.take(BATCH_BYTES as u64).read_to_end(&mut batch).await?;
+    Ok(batch)
 }
 
 impl ImageStore {
@@ -260,10 +299,8 @@ impl ImageStore {
             let path = store.blob_path(&key);
             let _alone = alone;
             let file = File::open(&path)?;
-            let mut content = HashingReader::new(&file);
-            io::copy(&mut content, &mut io::sink())?;
             // The link count is 0 if an upload has replaced the file meanwhile.
-            if content.finish() != key.id && file.metadata()?.nlink() > 0 {
+            if layer::digest(&file)? != key.id && file.metadata()?.nlink() > 0 {
                 tracing::warn!(?path, "deleting a corrupt blob");
                 std::fs::remove_file(path)?;
             }

@@ -82,6 +82,43 @@ async fn a_reader_follows_a_growing_blob_and_fails_with_its_digest() {
     }
 }
 
+/// Returns how many write calls this thread has made.
+fn write_calls() -> u64 {
+    let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+    let count = counters.lines().find_map(|line| line.strip_prefix("syscw: "));
+    count.unwrap().parse().unwrap()
+}
+
+#[test]
+fn the_small_chunks_of_a_received_blob_are_written_in_batches() {
+    let (_dir, store) = testing::store(Config::default());
+    let content = Bytes::from_iter((0..2 * BATCH_BYTES + 1).map(|at| (at % 251) as u8));
+    let chunks = Vec::from_iter(content.chunks(1000).map(|chunk| Ok(content.slice_ref(chunk))));
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.max_blocking_threads(1).build().unwrap().block_on(async {
+        let writer = store.create_blob().unwrap();
+        let before = store.on_disk(|_| write_calls()).await;
+        let writer = writer.receive(stream::iter(chunks).boxed()).await.unwrap();
+        assert_eq!(store.on_disk(|_| write_calls()).await - before, 3);
+        let key = BlobKey::pushed(&sha256(&content)).unwrap();
+        writer.commit(&key, key.id()).unwrap();
+        assert!(std::fs::read(store.blob_path(&key)).unwrap() == content);
+    });
+}
+
+#[tokio::test]
+async fn a_blob_whose_stream_fails_is_deleted() {
+    let (_dir, store) = testing::store(Config::default());
+    for length in [0, 1, BATCH_BYTES, BATCH_BYTES + 1] {
+        let writer = store.create_blob().unwrap();
+        let path = writer.file.path().to_owned();
+        let chunks = [Ok(vec![0; length].into()), Err(io::ErrorKind::TimedOut.into())];
+        let received = writer.receive(stream::iter(chunks).boxed()).await;
+        assert_eq!(received.err().unwrap().kind(), io::ErrorKind::TimedOut);
+        assert!(!path.exists());
+    }
+}
+
 #[test]
 fn a_pin_that_cannot_be_read_is_not_replaced() {
     let (_dir, store) = testing::store(Config::default());

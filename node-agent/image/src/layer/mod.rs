@@ -26,7 +26,7 @@ use rustix::{
 };
 use tar::EntryType;
 
-pub use self::stream::{GZIP_MAGIC, HashingReader, ZSTD_MAGIC, decompress, is_compressed};
+pub use self::stream::{GZIP_MAGIC, ZSTD_MAGIC, decompress, digest, is_compressed};
 use self::times::DirectoryTimes;
 use crate::tar_reader::{Dialect, Entry, Reader, invalid};
 

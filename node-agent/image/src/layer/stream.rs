@@ -108,15 +108,22 @@ pub fn decompress<'r>(mut reader: impl Read + 'r) -> io::Result<Box<dyn Read + '
     })
 }
 
+/// Returns the `sha256:…` digest of a reader's bytes.
+pub fn digest(reader: impl Read) -> io::Result<String> {
+    let mut hashing = io::BufReader::with_capacity(CHUNK_BYTES, HashingReader::new(reader));
+    io::copy(&mut hashing, &mut io::sink())?;
+    Ok(hashing.into_inner().finish())
+}
+
 /// A reader that hashes the bytes read.
-pub struct HashingReader<R> {
+struct HashingReader<R> {
     inner: R,
     hash: Sha256,
 }
 
 impl<R: Read> HashingReader<R> {
     /// Wraps a reader.
-    pub fn new(inner: R) -> Self {
+    fn new(inner: R) -> Self {
         Self {
             inner,
             hash: Sha256::new(),
@@ -124,7 +131,7 @@ impl<R: Read> HashingReader<R> {
     }
 
     /// Returns the `sha256:…` digest of the bytes read.
-    pub fn finish(self) -> String {
+    fn finish(self) -> String {
         format!("sha256:{}", hex::encode(self.hash.finalize()))
     }
 }

@@ -106,9 +106,7 @@ impl Holder {
                 json(uploads.park(id, uploads.start(tenant.unwrap_or_default()).await?))
             }
             ("GET", ["uploads", id]) => json(uploads.park(id, uploads.take(id)?)),
-            ("PATCH", ["uploads", id]) => {
-                json(uploads.park(id, uploads.append(uploads.take(id)?, body).await?))
-            }
+            ("PATCH", ["uploads", id]) => json(uploads.park(id, uploads.take(id)?.append(body).await?)),
             ("PUT", ["uploads", id, digest]) => {
                 let key = BlobKey::pushed(digest)?;
                 let upload = uploads.take(id)?;

@@ -3,7 +3,7 @@
 
 use std::{collections::HashMap, io, sync::Arc, time::Duration};
 
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
@@ -15,13 +15,24 @@ use tokio::time::{Instant, sleep, timeout};
 const MAX_UPLOADS: usize = 256;
 /// An upload is deleted after this long without a byte.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// The frames that are written in one blocking call.
-const BATCH_FRAMES: usize = 16;
 
 /// An upload that a request has taken. Dropping it deletes its data.
 pub struct Upload {
     pub writer: BlobWriter,
     charge: Charge,
+}
+
+impl Upload {
+    /// Appends the body of a request.
+    pub async fn append(mut self, body: Incoming) -> io::Result<Self> {
+        let frames = body.into_data_stream().map_err(io::Error::other);
+        let chunks = stream::try_unfold(frames, |mut frames| async move {
+            let chunk = timeout(IDLE_TIMEOUT, frames.try_next()).await??;
+            io::Result::Ok(chunk.map(|chunk| (chunk, frames)))
+        });
+        self.writer = self.writer.receive(chunks.boxed()).await?;
+        Ok(self)
+    }
 }
 
 pub struct Uploads {
@@ -85,23 +96,6 @@ impl Uploads {
             tokio::spawn(expire(self.store.clone(), self.idle.clone()));
         }
         length
-    }
-
-    pub async fn append(&self, mut upload: Upload, body: Incoming) -> io::Result<Upload> {
-        let mut batches = body
-            .into_data_stream()
-            .map_err(io::Error::other)
-            .ready_chunks(BATCH_FRAMES);
-        while let Some(batch) = timeout(IDLE_TIMEOUT, batches.next()).await? {
-            let write = move |_: &ImageStore| {
-                batch
-                    .into_iter()
-                    .try_for_each(|bytes| upload.writer.append(&bytes?))
-                    .map(|()| upload)
-            };
-            upload = self.store.on_disk(write).await?;
-        }
-        Ok(upload)
     }
 }
 
