@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// Layers fetched and unpacked at once.
-const PARALLEL_LAYERS: usize = 4;
+pub(crate) const PARALLEL_LAYERS: usize = 4;
 /// The number of chunks of a layer that may wait for the thread that consumes them.
 const QUEUED_CHUNKS: usize = 4;
 

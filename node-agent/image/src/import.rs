@@ -1,18 +1,24 @@
 //! Imports the images of an [`Archive`] into the store, in two steps, so that a push to the cluster can come
 //! between them.
 
-use std::{collections::BTreeSet, path::Path, time::SystemTime};
+use std::{collections::BTreeSet, fs::File, panic::resume_unwind, path::Path, thread, time::SystemTime};
 
 use anyhow::Context as _;
+use parking_lot::Mutex;
 
 use crate::{
     Archive, Error, Image, ImageStore, Origin, Progress, Upload,
     archive::LocalImage,
+    blobs::spare_bytes,
+    fetch::PARALLEL_LAYERS,
     index::{Index, Names, Record},
     locks::LayerLease,
     platform::Host,
     provenance::Provenance,
 };
+
+/// The room that an archive's blobs and its unpacked layers may need, in multiples of its size.
+const ROOM_PER_BYTE: u64 = 5;
 
 /// Images whose layers are verified and unpacked, and which have no names in the store yet.
 pub struct Import {
@@ -37,6 +43,13 @@ impl ImageStore {
     /// Returns a directory for temporary files on the store's filesystem.
     pub fn spool(&self) -> &Path {
         self.inner.tmp.path()
+    }
+
+    /// Returns whether the disk is known to have room for both the blobs and the unpacked layers of an
+    /// archive, beside its reserve; blocks.
+    pub fn has_room_for(&self, archive: &Archive) -> bool {
+        let spare = File::open(self.spool()).and_then(|dir| spare_bytes(&dir));
+        spare.is_ok_and(|spare| spare / ROOM_PER_BYTE >= archive.files.size())
     }
 
     /// Gives an image a further tag, as an import for this machine would; blocks.
@@ -68,14 +81,12 @@ impl ImageStore {
                 self.missing_layers(&image.config.diff_ids, &image.layers, &Provenance::ARCHIVE)?;
             // The images of one archive may share layers.
             missing.retain(|(diff_id, _)| delivered.insert((*diff_id).to_owned()));
-            // The sizes are only for the progress. The loop below reports a file that cannot be opened.
+            // The sizes are only for the progress. The unpacking reports a file that cannot be opened.
             let files = missing
                 .iter()
                 .filter_map(|(_, path)| archive.files.open(path).ok());
             progress.start(files.map(|file| file.length()).sum());
-            for (diff_id, path) in missing {
-                self.unpack_layer(diff_id, progress.counting(archive.files.open(path)?), None)?;
-            }
+            self.unpack_layers(archive, &missing, progress)?;
             Ok((image, lease))
         };
         let images = archive
@@ -84,6 +95,41 @@ impl ImageStore {
         Ok(Import {
             store: self.clone(),
             images: images.map_err(|error| archive.failed(error))?,
+        })
+    }
+
+    /// Unpacks several layers at once, so that one's sync does not hold up the next; blocks. Each is given by
+    /// its diff id and its path in the archive. No further layer is started after a failure.
+    fn unpack_layers(
+        &self,
+        archive: &Archive,
+        layers: &[(&str, &String)],
+        progress: &Progress,
+    ) -> anyhow::Result<()> {
+        let queue = Mutex::new(layers.iter());
+        let span = tracing::Span::current();
+        let work = || {
+            let _entered = span.enter();
+            let unpacked = std::iter::from_fn(|| queue.lock().next()).try_for_each(|(diff_id, path)| {
+                let layer = progress.counting(archive.files.open(path)?);
+                anyhow::Ok(self.unpack_layer(diff_id, layer, None)?)
+            });
+            *queue.lock() = [].iter();
+            unpacked
+        };
+        thread::scope(|scope| {
+            // A thread that cannot be started leaves its layers to the others.
+            let start = |_| {
+                thread::Builder::new()
+                    .name("unpack".into())
+                    .spawn_scoped(scope, work)
+            };
+            let threads = Vec::from_iter((1..PARALLEL_LAYERS.min(layers.len())).flat_map(start));
+            let mut unpacked = work();
+            for thread in threads {
+                unpacked = unpacked.and(thread.join().unwrap_or_else(|panic| resume_unwind(panic)));
+            }
+            unpacked
         })
     }
 }

@@ -1,12 +1,15 @@
 //! `skiff image import`: into the cluster, into this machine's store, or both.
 
+use std::sync::Arc;
+
 use anyhow::{Context as _, Result, ensure};
-use skiff_image::{Archive, ImageStore, Import, Progress, Upload};
+use skiff_image::{Archive, ImageStore, Progress, Upload};
 use skiff_protocol::image::Listed;
 use skiff_support::remedy;
+use tokio::task::spawn_blocking;
 
 use super::{
-    push::{MissingBlob, push},
+    push::{self, MissingBlob},
     remote::{self, Remote},
     source::Source,
     target::Target,
@@ -17,33 +20,48 @@ use crate::{
     progress,
 };
 
-/// Imports an archive. Unpacks first and sets names last, so that a bad archive or a refused push changes no
-/// tag.
+/// Imports an archive. Its blobs are sent while it is unpacked. Names are set last, so that a bad archive or
+/// a refused push changes no tag.
 pub async fn run(target: &Target, source: Source, name: Option<&str>) -> Result<()> {
     let name = name.map(str::to_owned).or(source.name.clone());
     let count_replaced = || target.store.as_ref().map_or(Ok(0), ImageStore::count_dangling);
     let replaced_before = count_replaced()?;
     let progress = Progress::default();
     let read = {
-        let store = target.store.clone();
+        // The default is /var/tmp, because /tmp is often in memory.
+        let tmp = std::env::var_os("TMPDIR").unwrap_or("/var/tmp".into());
+        let spool = target
+            .store
+            .as_ref()
+            .map_or(tmp.into(), |store| store.spool().to_owned());
         let name = name.clone();
         let progress = progress.clone();
-        move || -> Result<(Archive, Option<Import>)> {
-            // The default is /var/tmp, because /tmp is often in memory.
-            let tmp = std::env::var_os("TMPDIR").unwrap_or("/var/tmp".into());
-            let spool = store.as_ref().map_or(tmp.as_ref(), |store| store.spool());
-            let archive = source.read(name.as_deref(), spool, &progress)?;
-            let import = store.map(|store| store.unpack(&archive, &progress)).transpose()?;
-            Ok((archive, import))
-        }
+        spawn_blocking(move || source.read(name.as_deref(), &spool, &progress))
     };
-    let (archive, import) =
-        progress::show("importing", &progress, tokio::task::spawn_blocking(read)).await??;
+    let archive = Arc::new(progress::show("importing", &progress, read).await??);
+    let push_progress = Progress::default();
+    // If the unpacking fails, this task ends with the command's runtime.
+    let start_sending =
+        |remote: &Remote| tokio::spawn(send_blobs(remote.clone(), archive.clone(), push_progress.clone()));
+    // On a disk that is nearly full, the layers come first: a node refuses a blob that would take its
+    // reserve, and the image can then stay on this machine.
+    let sending = match (&target.remote, &target.store) {
+        (Ok(remote), Some(store)) if store.has_room_for(&archive) => Some(start_sending(remote)),
+        _ => None,
+    };
+    let unpack = {
+        let store = target.store.clone();
+        let archive = archive.clone();
+        let progress = progress.clone();
+        spawn_blocking(move || store.map(|store| store.unpack(&archive, &progress)).transpose())
+    };
+    let import = progress::show("importing", &progress, unpack).await??;
     let mut pushed = Vec::new();
     match &target.remote {
         Ok(remote) => {
-            for upload in archive.uploads()? {
-                match send(target, remote, &upload).await {
+            let sending = sending.unwrap_or_else(|| start_sending(remote));
+            for (upload, sent) in progress::show("pushing", &push_progress, sending).await?? {
+                match async { finish_push(target, remote, &upload, sent?).await }.await {
                     Ok(()) => pushed.push(upload),
                     Err(error) if may_stay_local(target, remote, &upload, &error).await => {
                         warn_of_local_image(&error)
@@ -98,22 +116,32 @@ pub fn check_name(base: &std::path::Path, name: &str) -> Result<()> {
     Ok(())
 }
 
-async fn send(target: &Target, remote: &Remote, upload: &Upload) -> Result<()> {
-    ensure!(
-        upload.is_verifiable(),
-        "the cluster takes only SHA-256 digests that match the content"
-    );
-    let progress = Progress::default();
-    let pushed = progress::show("pushing", &progress, push(remote, upload, &progress)).await?;
+/// Sends the blobs of an archive's images. Returns each image with the bytes that were sent for it.
+async fn send_blobs(
+    remote: Remote,
+    archive: Arc<Archive>,
+    progress: Progress,
+) -> Result<Vec<(Upload, Result<u64>)>> {
+    let mut images = Vec::new();
+    for upload in spawn_blocking(move || archive.uploads()).await?? {
+        let sent = push::send_blobs(&remote, &upload, &progress).await;
+        images.push((upload, sent));
+    }
+    Ok(images)
+}
+
+/// Names an image in the cluster, after `sent` bytes of its blobs.
+async fn finish_push(target: &Target, remote: &Remote, upload: &Upload, sent: u64) -> Result<()> {
+    let manifests = push::send_manifests(remote, upload);
+    let nodes = progress::show("pushing", &Progress::default(), manifests).await?;
     let cluster = if target.is_server {
         "the cluster".into()
     } else {
         remote.config.cluster_url.to_string()
     };
     eprintln!(
-        "skiff: sent {} to {cluster}; its nodes get the image from {}",
-        amount(pushed.sent),
-        pushed.nodes
+        "skiff: sent {} to {cluster}; its nodes get the image from {nodes}",
+        amount(sent)
     );
     Ok(())
 }
@@ -143,4 +171,77 @@ fn warn_of_local_image(reason: &anyhow::Error) {
         "skiff: the image stays on this machine only: {}",
         error_chain(reason)
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, sync::Mutex};
+
+    use http::{Request, Response, header};
+    use kube::{Client, Config, client::Body};
+    use serde_json::json;
+    use sha2::{Digest as _, Sha256};
+    use skiff_protocol::image::NODES_HEADER;
+
+    use super::*;
+
+    /// The length of the test's layer. Its bytes are zeros, which make an empty tar archive.
+    const LAYER_BYTES: usize = 5 << 20;
+
+    /// Imports an image into a store, and into a cluster that accepts everything. Returns the result, and the
+    /// path and body length of each request.
+    async fn import(diff_id: &[u8]) -> (Result<()>, Vec<(String, usize)>) {
+        let dir = tempfile::tempdir().unwrap();
+        let diff_id = format!("sha256:{}", hex::encode(diff_id));
+        let config = json!({"rootfs": {"type": "layers", "diff_ids": [diff_id]}});
+        let manifest = json!([{"Config": "config", "RepoTags": ["r.test/a:1"], "Layers": ["layer"]}]);
+        fs::write(dir.path().join("config"), config.to_string()).unwrap();
+        fs::write(dir.path().join("manifest.json"), manifest.to_string()).unwrap();
+        fs::write(dir.path().join("layer"), vec![0; LAYER_BYTES]).unwrap();
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let log = requests.clone();
+        let server = tower::service_fn(move |request: Request<Body>| {
+            let log = log.clone();
+            async move {
+                let path = request.uri().path().to_owned();
+                let length = request.into_body().collect_bytes().await?.len();
+                log.lock().unwrap().push((path, length));
+                let response = Response::builder().header(header::LOCATION, "/upload");
+                anyhow::Ok(response.header(NODES_HEADER, "node").body(Body::empty())?)
+            }
+        });
+        let store = ImageStore::open(skiff_image::Config {
+            dir: dir.path().join("store"),
+            is_temporary: true,
+            ..Default::default()
+        });
+        let target = Target {
+            remote: Ok(Remote {
+                client: Client::new(server, ""),
+                config: Config::new("https://cluster.test".parse().unwrap()),
+            }),
+            store: Some(store.unwrap()),
+            is_server: true,
+        };
+        let imported = run(&target, Source::open(dir.path(), None).unwrap(), None).await;
+        let requests = requests.lock().unwrap().clone();
+        (imported, requests)
+    }
+
+    #[tokio::test]
+    async fn a_blob_is_sent_in_one_request_and_the_name_last() {
+        let (imported, requests) = import(&Sha256::digest(vec![0; LAYER_BYTES])).await;
+        imported.unwrap();
+        assert!(requests.contains(&("/upload".into(), LAYER_BYTES)));
+        // The layer and the config each take a check, a start and an upload.
+        assert_eq!(requests.len(), 7);
+        assert!(requests[6].0.ends_with("/manifests/1"));
+    }
+
+    #[tokio::test]
+    async fn an_archive_that_fails_to_unpack_gets_no_name_in_the_cluster() {
+        let (imported, requests) = import(&[0; 32]).await;
+        assert!(error_chain(&imported.unwrap_err()).contains("its content has the digest"));
+        assert!(!requests.iter().any(|(path, _)| path.contains("/manifests/")));
+    }
 }

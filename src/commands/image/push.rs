@@ -1,61 +1,62 @@
-//! Pushes the images of an archive to the cluster.
+//! Pushes the images of an archive to the cluster: first their blobs, and then their manifests and names.
 
-use std::io::Read as _;
+use std::future::ready;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use http::{Method, Response, header};
-use kube::client::Body;
+use http::{Method, Request, Response, header};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use kube::{Client, client::Body};
 use skiff_image::{Progress, Section, Upload};
 use skiff_protocol::image::{NODES_HEADER, REGISTRY, repository};
 
 use super::remote::{Remote, manifest_path};
 
-/// The most bytes in one request. The API client takes only bodies that are in memory.
-const CHUNK_BYTES: u64 = 4 << 20;
 const PARALLEL_BLOBS: usize = 4;
-
-#[derive(Default)]
-pub struct PushOutcome {
-    /// The bytes of the blobs that the cluster lacked.
-    pub sent: u64,
-    /// The nodes that hold the image.
-    pub nodes: String,
-}
 
 #[derive(Debug, thiserror::Error)]
 #[error("neither the archive nor the cluster has {0}")]
 pub struct MissingBlob(String);
 
-fn content_length(response: Response<Body>) -> Option<u64> {
-    let length = response.headers().get(header::CONTENT_LENGTH)?;
-    length.to_str().ok()?.parse().ok()
-}
-
-/// Sends the missing blobs, then the manifests, and the names last.
-pub async fn push(remote: &Remote, upload: &Upload, progress: &Progress) -> Result<PushOutcome> {
+/// Sends the blobs that the cluster lacks, and returns their bytes. This changes no image of the cluster.
+pub async fn send_blobs(remote: &Remote, upload: &Upload, progress: &Progress) -> Result<u64> {
+    ensure!(
+        upload.is_verifiable(),
+        "the cluster takes only SHA-256 digests that match the content"
+    );
     let first = upload.names.first().context("the image has no name")?;
     let blobs = format!("{REGISTRY}/{}/blobs", repository(first));
-    let mut missing = Vec::new();
-    for (digest, file) in &upload.blobs {
-        // A refused HEAD has no message, so the upload reports the reason. A blob whose check fails counts as
-        // missing. Its upload then reports the error, if the archive has it.
-        let found = remote
-            .send(Method::HEAD, &format!("{blobs}/{digest}"), Body::empty())
-            .await;
-        match (file, found.ok().and_then(content_length)) {
-            (Some(file), size) if size != Some(file.length()) => missing.push((digest, file.clone())),
+    // The futures are collected, because the compiler does not take a stream over these closures for `Send`.
+    let checks = Vec::from_iter(
+        upload
+            .blobs
+            .keys()
+            .map(|digest| stored_size(remote, &blobs, digest)),
+    );
+    let sizes: Vec<_> = stream::iter(checks).buffered(PARALLEL_BLOBS).collect().await;
+    let mut total = 0;
+    let mut sends = Vec::new();
+    for ((digest, file), size) in upload.blobs.iter().zip(sizes) {
+        match (file, size) {
+            (Some(file), size) if size != Some(file.length()) => {
+                total += file.length();
+                sends.push(send_blob(remote, &blobs, digest, file.clone(), progress));
+            }
             (None, None) => return Err(MissingBlob(digest.clone()).into()),
             _ => {}
         }
     }
-    let mut pushed = PushOutcome {
-        sent: missing.iter().map(|(_, file)| file.length()).sum(),
-        ..PushOutcome::default()
-    };
-    progress.start(pushed.sent);
-    let sends = stream::iter(missing).map(|(digest, file)| send_blob(remote, &blobs, digest, file, progress));
-    sends.buffer_unordered(PARALLEL_BLOBS).try_collect::<()>().await?;
+    progress.start(total);
+    let sends = stream::iter(sends).buffer_unordered(PARALLEL_BLOBS);
+    sends.try_collect::<()>().await?;
+    Ok(total)
+}
+
+/// Sends the manifests of an image whose blobs the cluster has, and the names last. Returns the nodes that
+/// hold the image.
+pub async fn send_manifests(remote: &Remote, upload: &Upload) -> Result<String> {
+    let mut nodes = String::new();
     for name in &upload.names {
         for (digest, bytes) in &upload.manifests {
             let name = if digest == upload.digest() {
@@ -66,7 +67,7 @@ pub async fn push(remote: &Remote, upload: &Upload, progress: &Progress) -> Resu
             let response = remote
                 .send(Method::PUT, &manifest_path(name), bytes.clone().into())
                 .await?;
-            pushed.nodes = response
+            nodes = response
                 .headers()
                 .get(NODES_HEADER)
                 .context("the server named no node")?
@@ -74,14 +75,24 @@ pub async fn push(remote: &Remote, upload: &Upload, progress: &Progress) -> Resu
                 .replace(',', ", ");
         }
     }
-    Ok(pushed)
+    Ok(nodes)
 }
 
+/// Returns the size of a blob that the cluster has. A blob whose check fails counts as missing, because a
+/// refused HEAD has no message. Its upload then reports the reason, if the archive has it.
+async fn stored_size(remote: &Remote, blobs: &str, digest: &str) -> Option<u64> {
+    let path = format!("{blobs}/{digest}");
+    let response = remote.send(Method::HEAD, &path, Body::empty()).await.ok()?;
+    let length = response.headers().get(header::CONTENT_LENGTH)?;
+    length.to_str().ok()?.parse().ok()
+}
+
+/// Sends a blob in one request, so that its bytes never wait for a round trip.
 async fn send_blob(
     remote: &Remote,
     blobs: &str,
     digest: &str,
-    mut file: Section,
+    file: Section,
     progress: &Progress,
 ) -> Result<()> {
     let started = remote
@@ -92,14 +103,24 @@ async fn send_blob(
         .get(header::LOCATION)
         .context("the upload has no location")?
         .to_str()?;
-    while file.length() > 0 {
-        let mut chunk = vec![0; CHUNK_BYTES.min(file.length()) as usize];
-        file.read_exact(&mut chunk)?;
-        progress.advance(chunk.len() as u64);
-        remote.send(Method::PATCH, location, chunk.into()).await?;
-    }
+    let body = streamed(file, progress.clone()).await?;
     remote
-        .send(Method::PUT, &format!("{location}?digest={digest}"), Body::empty())
+        .send(Method::PUT, &format!("{location}?digest={digest}"), body)
         .await
         .map(drop)
+}
+
+/// Returns a request body that reads the file while it is sent. kube makes a streaming [`Body`] only from a
+/// response, so the stream passes through a client whose one answer it is.
+async fn streamed(file: Section, progress: Progress) -> Result<Body> {
+    let answer = tower::service_fn(move |_| {
+        let progress = progress.clone();
+        let frames = file.clone().chunks().map_ok(move |chunk| {
+            progress.advance(chunk.len() as u64);
+            Frame::data(chunk)
+        });
+        ready(anyhow::Ok(Response::new(StreamBody::new(frames))))
+    });
+    let response = Client::new(answer, "").send(Request::new(Body::empty())).await?;
+    Ok(response.into_body())
 }

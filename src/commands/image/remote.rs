@@ -29,6 +29,7 @@ pub fn status(error: &anyhow::Error) -> Option<u16> {
 }
 
 /// A connection to a cluster that has a registry of its own.
+#[derive(Clone)]
 pub struct Remote {
     pub client: Client,
     pub config: Config,

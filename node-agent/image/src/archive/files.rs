@@ -10,9 +10,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
+use futures::{StreamExt as _, stream};
 
 use crate::{
-    Progress,
+    Chunks, Progress,
     layer::{decompress, is_compressed},
     manifest::{self, MAX_DOCUMENT_BYTES},
 };
@@ -20,6 +21,7 @@ use crate::{
 const MAX_PADDING_BYTES: u64 = 1 << 20;
 const MAX_ENTRIES: usize = 100_000;
 const MAX_LINK_DEPTH: usize = 256;
+const CHUNK_BYTES: u64 = 512 << 10;
 
 /// A range of a file. Reading advances the start of the range.
 #[derive(Clone, Debug)]
@@ -41,6 +43,22 @@ impl Section {
     /// Returns the number of bytes that are left to read.
     pub fn length(&self) -> u64 {
         self.length
+    }
+
+    /// Streams the bytes that are left. They are read on blocking threads.
+    pub fn chunks(self) -> Chunks {
+        let chunks = stream::try_unfold(self, |mut rest| async move {
+            if rest.length == 0 {
+                return Ok(None);
+            }
+            let read = tokio::task::spawn_blocking(move || {
+                let mut chunk = vec![0; CHUNK_BYTES.min(rest.length) as usize];
+                rest.read_exact(&mut chunk)?;
+                Ok(Some((chunk.into(), rest)))
+            });
+            read.await?
+        });
+        chunks.boxed()
     }
 
     pub(super) fn magic(&self) -> io::Result<Vec<u8>> {
@@ -146,6 +164,18 @@ impl Files {
             ensure!(members.len() <= MAX_ENTRIES, "more than {MAX_ENTRIES} files");
         }
         Ok(Self::Archive(members))
+    }
+
+    /// Returns the bytes of all files.
+    pub fn size(&self) -> u64 {
+        let size = |member: &Member| match member {
+            Member::File(section) => section.length,
+            Member::Link(_) => 0,
+        };
+        match self {
+            Self::Directory(dir) => crate::size_of(dir),
+            Self::Archive(members) => members.values().map(size).sum(),
+        }
     }
 
     /// Returns whether a file is known to exist. An import fails without a file that it needs.
