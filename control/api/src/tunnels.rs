@@ -38,6 +38,7 @@ const MAX_STREAMS: usize = 896;
 pub(crate) fn settings() -> yamux::Config {
     let mut settings = yamux::Config::default();
     settings.set_max_num_streams(2 * MAX_STREAMS);
+    settings.set_split_send_size(skiff_http::bulk::FRAME_BYTES);
     settings
 }
 

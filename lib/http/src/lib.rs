@@ -1,7 +1,9 @@
 //! HTTP clients. [`outside`] reaches services outside the cluster by their URLs, through the proxy that the
 //! environment names. [`connection`] speaks HTTP/1 over a stream that the caller has opened to a server, a
-//! node or a pod. Both read responses with [`read_body`].
+//! node or a pod. Both read responses with [`read_body`]. [`bulk`] moves the bytes of a connection
+//! after its upgrade.
 
+pub mod bulk;
 pub mod connection;
 pub mod outside;
 

@@ -15,15 +15,44 @@ use tokio_util::io::poll_read_buf;
 
 use super::dead_peer::DeadPeerDetector;
 
-/// The size of one read from the socket.
-const AHEAD_BYTES: usize = 64 * 1024;
+/// The size of one read from the socket: 64 KiB of payload, and room for the headers of TLS and the protocols
+/// inside it.
+const AHEAD_BYTES: usize = 66 * 1024;
 
-/// A buffered socket for TLS, which reads 4 KiB at a time and so would need five system calls per record. The
-/// buffer is allocated only while data flows.
+/// A read buffer for TLS, which reads 4 KiB at a time and so would need five system calls per record. It is
+/// allocated only while data flows.
+#[derive(Debug, Default)]
+pub struct ReadAhead(BytesMut);
+
+impl ReadAhead {
+    /// Reads from `socket` through this buffer. All later reads of the socket must do the same.
+    pub fn poll_read(
+        &mut self,
+        socket: &mut TcpStream,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let ahead = &mut self.0;
+        if ahead.is_empty() {
+            ahead.reserve(AHEAD_BYTES);
+            let read = poll_read_buf(Pin::new(socket), cx, ahead);
+            if ahead.is_empty() {
+                *ahead = BytesMut::new();
+            }
+            ready!(read)?;
+        }
+        let length = ahead.len().min(buffer.remaining());
+        buffer.put_slice(&ahead[..length]);
+        ahead.advance(length);
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// A socket for TLS, which reads through a [`ReadAhead`] and detects a dead peer.
 #[derive(Debug)]
 pub struct BufferedSocket {
     socket: TcpStream,
-    ahead: BytesMut,
+    ahead: ReadAhead,
     detector: DeadPeerDetector,
 }
 
@@ -32,7 +61,7 @@ impl BufferedSocket {
     pub(super) fn new(socket: TcpStream, detector: DeadPeerDetector) -> Self {
         Self {
             socket,
-            ahead: BytesMut::new(),
+            ahead: ReadAhead::default(),
             detector,
         }
     }
@@ -45,22 +74,12 @@ impl AsyncRead for BufferedSocket {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        if this.ahead.is_empty() {
-            this.ahead.reserve(AHEAD_BYTES);
-            let read = poll_read_buf(Pin::new(&mut this.socket), cx, &mut this.ahead);
-            if this.ahead.is_empty() {
-                this.ahead = BytesMut::new();
-            }
-            if read.is_pending() {
-                ready!(this.detector.poll_gone(cx, &this.socket));
-                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
-            }
-            ready!(read)?;
+        let read = this.ahead.poll_read(&mut this.socket, cx, buffer);
+        if read.is_pending() {
+            ready!(this.detector.poll_gone(cx, &this.socket));
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
-        let length = this.ahead.len().min(buffer.remaining());
-        buffer.put_slice(&this.ahead[..length]);
-        this.ahead.advance(length);
-        Poll::Ready(Ok(()))
+        read
     }
 }
 
@@ -127,7 +146,7 @@ mod tests {
             read = near.read(&mut byte) => panic!("{read:?} of nothing"),
             () = std::future::ready(()) => {}
         }
-        assert_eq!(near.ahead.capacity(), 0);
+        assert_eq!(near.ahead.0.capacity(), 0);
         drop(far);
         assert_eq!(near.read(&mut byte).await.unwrap(), 0);
     }

@@ -13,7 +13,10 @@ use std::{io, net::SocketAddr, time::Duration};
 use nix::sys::socket::SockaddrStorage;
 use tokio::net::TcpStream;
 
-pub use self::{ahead::BufferedSocket, dead_peer::DeadPeerDetector};
+pub use self::{
+    ahead::{BufferedSocket, ReadAhead},
+    dead_peer::DeadPeerDetector,
+};
 
 /// Converts an address that `recvmsg` returned. Returns `None` unless its family is IPv4 or IPv6.
 pub fn ip_address(address: &SockaddrStorage) -> Option<SocketAddr> {

@@ -15,13 +15,14 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, PidfdFlags, geteuid, pidfd_open};
+use skiff_http::bulk::copy_both_ways;
 use skiff_netns_proxy::netns::Namespace;
 use skiff_node_client::NodeContext;
 use skiff_support::chain;
 use skiff_tasks::{Tasks, offload::blocking};
 use skiff_traffic::Traffic;
 use tokio::{
-    io::{AsyncWriteExt as _, copy_bidirectional, unix::AsyncFd},
+    io::{AsyncWriteExt as _, unix::AsyncFd},
     net::{TcpListener, TcpStream, UnixListener, UnixStream},
     sync::Semaphore,
     task::JoinSet,
@@ -215,7 +216,7 @@ fn watch_process(pid: u32) -> Result<AsyncFd<OwnedFd>> {
 async fn forward(listener: TcpListener, address: SocketAddr, permits: Arc<Semaphore>) {
     let mut connections = JoinSet::new();
     loop {
-        let mut client = match listener.accept().await {
+        let client = match listener.accept().await {
             Ok((client, _)) => client,
             Err(error) => {
                 debug!(%error, "failed to accept a command's connection to the API");
@@ -227,10 +228,10 @@ async fn forward(listener: TcpListener, address: SocketAddr, permits: Arc<Semaph
         let permit = Arc::clone(&permits).acquire_owned().await;
         connections.spawn(async move {
             let _permit = permit;
-            let mut server = TcpStream::connect(address).await?;
+            let server = TcpStream::connect(address).await?;
             client.set_nodelay(true)?;
             server.set_nodelay(true)?;
-            copy_bidirectional(&mut client, &mut server).await
+            copy_both_ways(client, server).await
         });
     }
 }

@@ -3,21 +3,25 @@
 //! An anonymous connection reads in short turns. HTTP/2 parses all that it can read, and compressed headers
 //! grow a hundredfold, before the task of any request can charge or refuse it. Turns bound that memory,
 //! however many connections have input.
+//!
+//! An upgraded connection reads ahead. Others do not, because a request that waits for its seats leaves its
+//! body unread, and no budget would count those bytes.
 
 use std::{
     io::{self, IoSlice},
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     task::{Context, Poll, ready},
 };
 
+use skiff_socket::ReadAhead;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
     sync::{Semaphore, oneshot},
 };
 
-use crate::{connection::anonymous::Meter, tunnels::spawn_for_stream};
+use crate::{connection::anonymous::Meter, filters::Peer, tunnels::spawn_for_stream};
 
 /// The most bytes of one turn.
 const TURN_BYTES: usize = 16 << 10;
@@ -27,6 +31,9 @@ static TURNS: Semaphore = Semaphore::const_new(8);
 
 pub(super) struct MeteredStream {
     pub(super) stream: TcpStream,
+    /// The client, from the end of the handshake.
+    pub(super) peer: Option<Arc<Peer>>,
+    ahead: ReadAhead,
     meter: Arc<Meter>,
     /// The bytes that are left of the current turn.
     left: usize,
@@ -38,10 +45,18 @@ impl MeteredStream {
     pub(super) fn new(stream: TcpStream, meter: Arc<Meter>) -> Self {
         Self {
             stream,
+            peer: None,
+            ahead: ReadAhead::default(),
             meter,
             left: 0,
             next_turn: None,
         }
+    }
+
+    /// Whether the connection has switched protocols.
+    pub(super) fn is_upgraded(&self) -> bool {
+        let peer = self.peer.as_ref();
+        peer.is_some_and(|peer| peer.is_upgraded.load(Ordering::Relaxed))
     }
 }
 
@@ -65,6 +80,9 @@ impl AsyncRead for MeteredStream {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if !this.meter.is_anonymous() {
+            if this.is_upgraded() {
+                return this.ahead.poll_read(&mut this.stream, cx, buffer);
+            }
             return Pin::new(&mut this.stream).poll_read(cx, buffer);
         }
         if this.left == 0 {

@@ -54,9 +54,9 @@ const HTTP2_HEADERS: u32 = HTTP1_BUFFER as u32;
 /// Concurrent requests on one HTTP/2 connection. A client may cancel them all at once, as gRPC does when a
 /// shared deadline expires.
 const HTTP2_STREAMS: u32 = 250;
-/// Limit on unsent TLS records, which connections cannot share. Half the size costs 10 % more CPU on large
-/// responses; more saves nothing.
-const TLS_BUFFER: usize = 64 << 10;
+/// Limit on unsent TLS records, which connections cannot share. It takes a tunnel's frame in one write. Half
+/// the size costs 10 % more CPU on large responses; more saves nothing.
+const TLS_BUFFER: usize = skiff_http::bulk::TLS_BYTES;
 /// Limit on the bytes that the kernel has yet to send to a node. On a slow link, the answer to a heartbeat
 /// queues behind them.
 const NODE_UNSENT: u32 = 32 << 10;
@@ -143,6 +143,7 @@ async fn connection(
         certificate: certificate.map(|der| der.clone().into_owned()),
     });
     let remote = Arc::new(remote);
+    tls.get_mut().0.peer = Some(remote.clone());
     let Some(members) = remote.member(&app).and(app.members.as_ref()) else {
         let stream: BoxStream = if remote.is_node() {
             let (socket, session) = tls.get_ref();
@@ -150,7 +151,7 @@ async fn connection(
                 // Without this option the kernel only buffers more.
                 let _ = socket2::SockRef::from(&socket.stream).set_tcp_notsent_lowat(NODE_UNSENT);
             }
-            Box::new(NodeSocket::new(tls, remote.clone()))
+            Box::new(NodeSocket::new(tls))
         } else {
             tls
         };

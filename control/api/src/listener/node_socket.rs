@@ -8,7 +8,6 @@
 use std::{
     io::{self, IoSlice},
     pin::Pin,
-    sync::{Arc, atomic::Ordering},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -18,7 +17,6 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::server::TlsStream;
 
 use super::MeteredStream;
-use crate::filters::Peer;
 
 /// How long a node may leave data unacknowledged. A running agent closes its end sooner, and one on a paused
 /// machine redials when it resumes.
@@ -27,14 +25,13 @@ const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(12);
 /// A connection from a node.
 pub(super) struct NodeSocket {
     tls: Box<TlsStream<MeteredStream>>,
-    peer: Arc<Peer>,
     detector: DeadPeerDetector,
 }
 
 impl NodeSocket {
-    pub(super) fn new(tls: Box<TlsStream<MeteredStream>>, peer: Arc<Peer>) -> Self {
+    pub(super) fn new(tls: Box<TlsStream<MeteredStream>>) -> Self {
         let detector = DeadPeerDetector::new(DEAD_PEER_TIMEOUT);
-        Self { tls, peer, detector }
+        Self { tls, detector }
     }
 }
 
@@ -44,9 +41,9 @@ impl AsyncRead for NodeSocket {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { tls, peer, detector } = self.get_mut();
+        let Self { tls, detector } = self.get_mut();
         let read = Pin::new(&mut *tls).poll_read(cx, buffer);
-        if read.is_pending() && peer.is_upgraded.load(Ordering::Relaxed) {
+        if read.is_pending() && tls.get_ref().0.is_upgraded() {
             ready!(detector.poll_gone(cx, &tls.get_ref().0.stream));
             // The shutdown also fails the writes, which may be waiting for room.
             let _ = socket2::SockRef::from(&tls.get_ref().0.stream).shutdown(std::net::Shutdown::Both);

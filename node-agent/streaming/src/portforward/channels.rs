@@ -4,13 +4,11 @@
 use futures::{SinkExt, StreamExt};
 use http::{Request, Response};
 use hyper::body::Incoming;
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    sync::mpsc,
-};
+use skiff_http::bulk::BatchReader;
+use tokio::{io::AsyncWriteExt, sync::mpsc};
 use tokio_tungstenite::tungstenite::Message;
 
-use super::{CHUNK, Pod};
+use super::Pod;
 use crate::{
     NodeError,
     query::Query,
@@ -113,7 +111,7 @@ async fn forward(
             return;
         }
     };
-    let (mut from_pod, mut to_pod) = tokio::io::split(connected);
+    let (from_pod, mut to_pod) = tokio::io::split(connected);
     let up = async {
         while let Some(bytes) = received.recv().await {
             if to_pod.write_all(&bytes).await.is_err() || to_pod.flush().await.is_err() {
@@ -126,9 +124,9 @@ async fn forward(
         std::future::pending::<()>().await;
     };
     let down = async {
-        let mut buffer = vec![0; CHUNK];
-        while let Ok(length @ 1..) = from_pod.read(&mut buffer).await {
-            if send(channel, &buffer[..length]).await.is_err() {
+        let mut from_pod = BatchReader::new(from_pod, websocket::MESSAGE_BYTES);
+        while let Ok(Some(batch)) = from_pod.next().await {
+            if send(channel, &batch).await.is_err() {
                 return;
             }
         }

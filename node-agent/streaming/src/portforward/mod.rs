@@ -10,7 +10,8 @@ use std::{collections::HashMap, sync::Arc};
 
 use http::{Request, Response};
 use hyper::body::Incoming;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use skiff_http::bulk::{BatchReader, PAYLOAD_BYTES};
+use tokio::io::AsyncWriteExt;
 
 use crate::{
     Destination, Duplex, Node, NodeError,
@@ -26,8 +27,6 @@ const TUNNELLED: [&str; 2] = ["SPDY/3.1+portforward.k8s.io", "v2.portforward.k8s
 /// The limit on error streams of one session that wait for their data streams. A client that opens more is
 /// disconnected.
 const MAX_UNPAIRED: usize = 1024;
-/// Size of one read from the pod.
-const CHUNK: usize = 32 * 1024;
 
 /// A pod to connect to.
 #[derive(Clone)]
@@ -132,7 +131,7 @@ async fn forward(data: Stream, error: Stream, pod: Pod) {
 pub async fn relay_stream(mut data: Stream, connected: impl Duplex) {
     let writer = data.writer();
     let broken = data.broken();
-    let (mut from_pod, mut to_pod) = tokio::io::split(connected);
+    let (from_pod, mut to_pod) = tokio::io::split(connected);
     let up = async {
         while let Some(bytes) = data.receive().await {
             if to_pod.write_all(&bytes).await.is_err() || to_pod.flush().await.is_err() {
@@ -143,11 +142,11 @@ pub async fn relay_stream(mut data: Stream, connected: impl Duplex) {
         let _ = to_pod.shutdown().await;
     };
     let down = async {
-        let mut buffer = vec![0; CHUNK];
+        let mut from_pod = BatchReader::new(from_pod, PAYLOAD_BYTES);
         // A pod that resets its connection ends this stream, not the session. Writes are not cancelled: half
         // a frame would corrupt the connection that all streams share.
-        while let Some(Ok(length @ 1..)) = broken.run_until_cancelled(from_pod.read(&mut buffer)).await {
-            if writer.send(&buffer[..length]).await.is_err() {
+        while let Some(Ok(Some(batch))) = broken.run_until_cancelled(from_pod.next()).await {
+            if writer.send(&batch).await.is_err() {
                 return;
             }
         }

@@ -1,18 +1,21 @@
 //! A WebSocket as a plain stream of bytes.
 
-use futures::{SinkExt, StreamExt};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use futures::{SinkExt, StreamExt, stream};
+use skiff_http::bulk::BatchReader;
+use tokio::io::{AsyncWriteExt, DuplexStream};
 use tokio_tungstenite::tungstenite::Message;
 
-use super::CHUNK;
-use crate::remote::websocket::Socket;
+use crate::{
+    remote::websocket::{MESSAGE_BYTES, Socket},
+    spdy::MAX_FRAME,
+};
 
 /// The bytes of the binary messages, both ways, until either side ends. An error ends the stream like a
 /// close, and the SPDY connection on top reports it.
 pub fn bytes(socket: Socket) -> DuplexStream {
-    let (ours, theirs) = tokio::io::duplex(2 * CHUNK);
+    let (ours, theirs) = tokio::io::duplex(MAX_FRAME);
     let (mut sink, mut messages) = socket.split();
-    let (mut outgoing, mut incoming) = tokio::io::split(ours);
+    let (outgoing, mut incoming) = tokio::io::split(ours);
     tokio::spawn(async move {
         let receive = async {
             while let Some(Ok(message)) = messages.next().await {
@@ -25,10 +28,13 @@ pub fn bytes(socket: Socket) -> DuplexStream {
             let _ = incoming.shutdown().await;
         };
         let send = async {
-            let mut buffer = vec![0; CHUNK];
-            while let Ok(length @ 1..) = outgoing.read(&mut buffer).await {
+            let mut outgoing = BatchReader::new(outgoing, MAX_FRAME);
+            while let Ok(Some(batch)) = outgoing.next().await {
+                let messages = batch
+                    .chunks(MESSAGE_BYTES)
+                    .map(|part| Ok(Message::binary(part.to_vec())));
                 if sink
-                    .send(Message::binary(buffer[..length].to_vec()))
+                    .send_all(&mut stream::iter(Vec::from_iter(messages)))
                     .await
                     .is_err()
                 {

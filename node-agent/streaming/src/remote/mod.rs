@@ -17,8 +17,9 @@ use http::{HeaderMap, Request, Response, StatusCode, header};
 use hyper::{body::Incoming, upgrade::Upgraded};
 use hyper_util::rt::TokioIo;
 use serde_json::json;
+use skiff_http::bulk::{Batch, BatchReader, PAYLOAD_BYTES};
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt},
     sync::mpsc,
 };
 use tracing::Instrument as _;
@@ -29,8 +30,6 @@ use crate::{
     response::{Body, bad_request, empty},
 };
 
-/// Size of one read from a process.
-const CHUNK: usize = 16 * 1024;
 /// The silence after which the output of an exited process is abandoned. Its children may hold that output
 /// open.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -186,10 +185,11 @@ pub fn switching(
 pub(crate) async fn run(session: Session, mut inputs: mpsc::Receiver<Input>, mut output: impl Output) {
     let Session {
         stdin,
-        mut stdout,
-        mut stderr,
+        stdout,
+        stderr,
         control,
     } = session;
+    let [mut stdout, mut stderr] = [stdout, stderr].map(|pipe| Some(BatchReader::new(pipe?, PAYLOAD_BYTES)));
     let is_writing = AtomicBool::new(false);
     let from_client = async {
         let mut stdin = stdin;
@@ -262,7 +262,7 @@ async fn close(stdin: Option<Box<dyn AsyncWrite + Send + Unpin>>) {
     }
 }
 
-type Source = Option<Box<dyn AsyncRead + Send + Unpin>>;
+type Source = Option<BatchReader<Box<dyn AsyncRead + Send + Unpin>>>;
 
 /// Copies both outputs until both have ended, or the process has exited and no more output comes; returns the
 /// exit result. The client may be slow: only reads are ever cancelled.
@@ -273,12 +273,10 @@ async fn copy_out<T>(
     is_input_blocked: impl Fn() -> bool,
     output: &mut impl Output,
 ) -> io::Result<T> {
-    let mut out = vec![0; CHUNK];
-    let mut err = vec![0; CHUNK];
     let mut exit = std::pin::pin!(exit);
     let mut ended = None;
     while stdout.is_some() || stderr.is_some() {
-        let (channel, read) = tokio::select! {
+        let (channel, batch) = tokio::select! {
             // Errors first: `kubectl cp` leaves when stdout has the end of an archive, and would not show why
             // it is empty.
             biased;
@@ -286,8 +284,8 @@ async fn copy_out<T>(
                 ended = Some(exit);
                 continue;
             }
-            read = read(stderr, &mut err) => (Channel::Stderr, read),
-            read = read(stdout, &mut out) => (Channel::Stdout, read),
+            batch = read(stderr) => (Channel::Stderr, batch),
+            batch = read(stdout) => (Channel::Stdout, batch),
             () = tokio::time::sleep(DRAIN_TIMEOUT), if ended.is_some() => break,
             () = tokio::time::sleep(PROBE_INTERVAL) => {
                 if is_input_blocked() {
@@ -296,12 +294,10 @@ async fn copy_out<T>(
                 continue;
             }
         };
-        // A terminal reports its end as an error (EIO).
-        match (channel, read.unwrap_or(0)) {
-            (Channel::Stdout, 0) => *stdout = None,
-            (Channel::Stderr, 0) => *stderr = None,
-            (Channel::Stdout, length) => output.write(channel, &out[..length]).await?,
-            (Channel::Stderr, length) => output.write(channel, &err[..length]).await?,
+        match (channel, batch) {
+            (Channel::Stdout, None) => *stdout = None,
+            (Channel::Stderr, None) => *stderr = None,
+            (_, Some(batch)) => output.write(channel, &batch).await?,
         }
     }
     Ok(match ended {
@@ -310,9 +306,11 @@ async fn copy_out<T>(
     })
 }
 
-async fn read(source: &mut Source, buffer: &mut [u8]) -> io::Result<usize> {
+/// Returns the next output, or `None` at its end. A source that has ended before never resolves.
+async fn read(source: &mut Source) -> Option<Batch> {
     match source {
-        Some(source) => source.read(buffer).await,
+        // A terminal reports its end as an error (EIO).
+        Some(source) => source.next().await.ok().flatten(),
         None => std::future::pending().await,
     }
 }

@@ -1,6 +1,6 @@
 use std::sync::{Arc, Mutex};
 
-use tokio::io::duplex;
+use tokio::io::{AsyncReadExt as _, duplex};
 
 use super::*;
 
@@ -132,7 +132,7 @@ async fn errors_overtake_output_that_is_there_as_well() {
     for _ in 0..20 {
         let mut order = Order(Vec::new());
         let [mut stdout, mut stderr]: [Source; 2] =
-            [b"out", b"err"].map(|text| Some(Box::new(&text[..]) as _));
+            [b"out", b"err"].map(|text| Some(BatchReader::new(Box::new(&text[..]) as _, PAYLOAD_BYTES)));
         copy_out(&mut stdout, &mut stderr, async {}, || false, &mut order)
             .await
             .unwrap();

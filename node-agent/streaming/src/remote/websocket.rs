@@ -18,7 +18,7 @@ use tokio_tungstenite::{
     tungstenite::{
         Message, Utf8Bytes,
         handshake::derive_accept_key,
-        protocol::{CloseFrame, Role, frame::coding::CloseCode},
+        protocol::{CloseFrame, Role, WebSocketConfig, frame::coding::CloseCode},
     },
 };
 
@@ -36,6 +36,13 @@ const FIRST_MESSAGE_DELAY: Duration = Duration::from_millis(25);
 
 /// How long a client may take to close a connection that we have closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The size of one read. tungstenite zeroes as much before every attempt, and an idle connection keeps it.
+/// The reads come from the tunnel's memory, so larger ones would save no system call.
+const READ_BYTES: usize = 16 << 10;
+
+/// The most data in a message, as in Kubernetes. Some clients and proxies refuse messages above 64 KiB.
+pub const MESSAGE_BYTES: usize = 32 << 10;
 
 /// A connection after its handshake.
 pub type Socket = WebSocketStream<TokioIo<Upgraded>>;
@@ -108,7 +115,8 @@ pub fn accept(headers: &HeaderMap, protocol: Option<&str>) -> Result<Response<Bo
 
 /// Starts a WebSocket on an upgraded connection.
 pub async fn from_upgraded(io: TokioIo<Upgraded>) -> Socket {
-    WebSocketStream::from_raw_socket(io, Role::Server, None).await
+    let config = WebSocketConfig::default().read_buffer_size(READ_BYTES);
+    WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await
 }
 
 /// The answer to the handshake, and the sub-protocol it names.
@@ -212,7 +220,11 @@ impl Output for Sender {
             Channel::Stdout => 1,
             Channel::Stderr => 2,
         };
-        self.send(number, bytes).await
+        for part in bytes.chunks(MESSAGE_BYTES) {
+            let message = wrap(self.protocol, number, part);
+            self.sink.feed(message).await.map_err(io::Error::other)?;
+        }
+        self.sink.flush().await.map_err(io::Error::other)
     }
 
     async fn probe(&mut self) -> io::Result<()> {

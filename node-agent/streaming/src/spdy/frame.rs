@@ -15,7 +15,9 @@ const HEADERS: u16 = 8;
 /// The flag of the last frame of a stream.
 pub const FIN: u8 = 1;
 /// Data is sent in frames of at most this length.
-pub const MAX_DATA: usize = 32 * 1024;
+pub const MAX_DATA: usize = skiff_http::bulk::PAYLOAD_BYTES;
+/// The length of the longest frame that is sent, with its header.
+pub const MAX_FRAME: usize = 8 + MAX_DATA;
 /// No control frame of these clients comes near it.
 const MAX_CONTROL: usize = 64 * 1024;
 
@@ -85,9 +87,10 @@ pub async fn read(io: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Frame>
     }))
 }
 
-/// Reads a payload. The buffer grows with the bytes received, not with the announced length.
+/// Reads a payload. Beyond [`MAX_DATA`], the buffer grows with the bytes received, not with the announced
+/// length.
 async fn payload(io: &mut (impl AsyncRead + Unpin), length: usize) -> io::Result<Bytes> {
-    let mut bytes = Vec::new();
+    let mut bytes = Vec::with_capacity(length.min(MAX_DATA));
     io.take(length as u64).read_to_end(&mut bytes).await?;
     if bytes.len() < length {
         return Err(io::ErrorKind::UnexpectedEof.into());

@@ -18,6 +18,7 @@ use tokio_util::{
 };
 use tracing::Instrument as _;
 
+pub use frame::MAX_FRAME;
 use frame::{Frame, MAX_DATA};
 use headers::{Compressor, Decompressor};
 

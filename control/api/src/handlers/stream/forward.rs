@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
+use skiff_http::bulk;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
 use crate::{
@@ -154,15 +155,15 @@ pub(crate) async fn relay(
     let (mut from_client, mut to_client) = tokio::io::split(client);
     let (mut from_node, mut to_node) = tokio::io::split(node);
     let up = async {
-        let copied = tokio::io::copy(&mut from_client, &mut to_node).await;
+        let copied = bulk::copy(&mut from_client, &mut to_node).await;
         // A failure in this direction means that one side has left. The other direction reports the outcome.
         let _ = to_node.shutdown().await;
         if copied.is_err() {
-            let _ = tokio::io::copy(&mut from_client, &mut tokio::io::sink()).await;
+            let _ = bulk::copy(&mut from_client, tokio::io::sink()).await;
         }
     };
     let down = async {
-        let copied = tokio::io::copy(&mut from_node, &mut to_client).await;
+        let copied = bulk::copy(&mut from_node, &mut to_client).await;
         let closed = to_client.shutdown().await;
         copied.and(closed)
     };
@@ -176,7 +177,7 @@ pub(crate) async fn relay(
     };
     // If the client has left, a process that cannot write would stop reading the rest of its input.
     let discard = async {
-        let _ = tokio::io::copy(&mut from_node, &mut tokio::io::sink()).await;
+        let _ = bulk::copy(&mut from_node, tokio::io::sink()).await;
         std::future::pending().await
     };
     tokio::select! {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use http::Response;
 use hyper_util::rt::TokioIo;
+use skiff_http::bulk::JoinedWrites;
 use tokio_util::compat::TokioAsyncReadCompatExt;
 use tracing::Instrument as _;
 
@@ -37,7 +38,7 @@ pub(crate) fn accept_tunnel(app: &Arc<App>, mut call: Call) -> Result<Response<B
     let span = tracing::info_span!(parent: None, "tunnel", node);
     let serve = async move {
         let io = match upgraded.await {
-            Ok(io) => TokioIo::new(io),
+            Ok(io) => JoinedWrites::new(TokioIo::new(io)),
             Err(error) => {
                 tracing::debug!(%error, "the tunnel's upgrade failed");
                 return;
