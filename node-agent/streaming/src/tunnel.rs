@@ -2,14 +2,14 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use futures::future::poll_fn;
+use futures::future::{BoxFuture, poll_fn};
 use http::{Request, StatusCode, header};
 use http_body_util::Empty;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use rustls::{ClientConfig, pki_types::ServerName};
+use skiff_http::bulk::{FRAME_BYTES, JoinedWrites, TLS_BYTES};
 use skiff_support::{backoff::Backoff, chain};
-use tokio::net::UnixStream;
 use tokio_rustls::TlsConnector;
 use tokio_util::{
     compat::{FuturesAsyncReadCompatExt, TokioAsyncReadCompatExt},
@@ -26,6 +26,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 
+/// A connection to an API server that is being opened.
+pub type Dialing = BoxFuture<'static, io::Result<Box<dyn crate::Duplex>>>;
+
 /// The server to dial, and the node's identity.
 #[derive(Clone)]
 pub struct Config {
@@ -33,8 +36,8 @@ pub struct Config {
     pub server: String,
     /// The name its certificate must have.
     pub server_name: ServerName<'static>,
-    /// Opens a connection to an API server, and closes it when that server is lost.
-    pub connect: Arc<dyn Fn() -> io::Result<UnixStream> + Send + Sync>,
+    /// Opens a connection to an API server, which fails when that server is lost.
+    pub connect: Arc<dyn Fn() -> Dialing + Send + Sync>,
     /// TLS with the node's client certificate, asked for at each connection since certificates are renewed;
     /// ALPN is set here.
     pub tls: Arc<dyn Fn() -> Arc<ClientConfig> + Send + Sync>,
@@ -85,12 +88,12 @@ pub async fn run(config: Config, node: Arc<dyn Node>, stop: CancellationToken) {
 /// One tunnel, from dial to end.
 async fn serve(config: &Config, node: &Arc<dyn Node>, backoff: &mut Backoff) -> Result<(), TunnelError> {
     let path = format!("/skiff/v1/nodes/{}/tunnel", config.node);
-    let socket = upgrade(config, &path, PROTOCOL).await?;
+    let socket = JoinedWrites::new(upgrade(config, &path, PROTOCOL).await?);
     backoff.reset();
     tracing::debug!("tunnel to the API server is open");
     let mut settings = yamux::Config::default();
     settings.set_max_num_streams(MAX_STREAMS);
-    settings.set_max_connection_receive_window(None);
+    settings.set_split_send_size(FRAME_BYTES);
     let mut connection = yamux::Connection::new(socket.compat(), settings, yamux::Mode::Server);
     // Polling for new streams is what moves the bytes of all of them.
     while let Some(stream) = poll_fn(|cx| connection.poll_next_inbound(cx)).await {
@@ -122,12 +125,14 @@ pub(crate) async fn upgrade(
         source,
     };
     let dial = async {
-        let socket = (config.connect)()?;
+        let socket = (config.connect)().await?;
         let mut tls = (*(config.tls)()).clone();
         // The tunnel begins as an upgrade, which HTTP/2 does not have.
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         TlsConnector::from(Arc::new(tls))
-            .connect(config.server_name.clone(), socket)
+            .connect_with(config.server_name.clone(), socket, |tls| {
+                tls.set_buffer_limit(Some(TLS_BYTES))
+            })
             .await
     };
     let tls = tokio::time::timeout(CONNECT_TIMEOUT, dial)

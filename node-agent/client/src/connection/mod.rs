@@ -27,7 +27,7 @@ use kube::{
 };
 use parking_lot::Mutex;
 use rustls::ClientConfig;
-use skiff_streaming::Duplex;
+use skiff_streaming::{Duplex, tunnel::Dialing};
 use skiff_tasks::{
     Tasks,
     shares::{Limiter, Limits},
@@ -44,7 +44,6 @@ const MAX_REQUESTS: usize = 16;
 /// The API path at which a node renews its certificate.
 pub(crate) const RENEW_PATH: &str = "/skiff/v1/renew";
 
-type Dialing = BoxFuture<'static, io::Result<Box<dyn Duplex>>>;
 type ResponseBody = UnsyncBoxBody<bytes::Bytes, BoxError>;
 
 /// A node's connection to the API, which is opened on demand. There is a second one only while the first has

@@ -1,16 +1,17 @@
 //! The agent's own connections to the API servers.
 //!
-//! These connections enter the forwarder through a socket pair instead of its port, which any local process
-//! can exhaust.
+//! These connections choose their server as the forwarder does. They do not pass its port, which any local
+//! process can exhaust.
 
-use std::{future::ready, io, net::SocketAddr, sync::Arc};
+use std::{io, net::SocketAddr, sync::Arc};
 
+use futures::{FutureExt as _, TryFutureExt as _};
 use rustls::pki_types::ServerName;
 use skiff_streaming::tunnel;
 use skiff_tasks::Tasks;
-use tokio::{net::UnixStream, runtime::Handle};
+use tokio::runtime::Handle;
 
-use super::{Servers, TlsSource, forward::forward};
+use super::{Servers, TlsSource, forward, socket::ServerSocket};
 use crate::connection::Transport;
 
 /// Connects to whichever server is healthy.
@@ -22,11 +23,13 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    /// Opens a connection, which is closed if no server accepts it or its server is lost.
-    pub(super) fn connect(&self) -> io::Result<UnixStream> {
-        let (ours, near) = UnixStream::pair()?;
-        tokio::spawn(forward(Arc::clone(&self.servers), near));
-        Ok(ours)
+    /// Opens a connection, which fails when its server is lost.
+    pub(super) fn connect(&self) -> impl Future<Output = io::Result<ServerSocket>> + use<> {
+        let servers = Arc::clone(&self.servers);
+        async move {
+            let (socket, lost) = forward::connect(&servers).await?;
+            Ok(ServerSocket::new(socket, lost))
+        }
     }
 
     /// Returns the transport of the API client, whose connections `runtime` drives. The transport reconnects
@@ -34,11 +37,7 @@ impl Connector {
     pub(crate) fn transport(&self, tls: TlsSource, runtime: &Handle, tasks: &Tasks) -> Arc<Transport> {
         let _entered = runtime.enter();
         let connector = self.clone();
-        let transport = Transport::new(
-            self.address,
-            move || ready(connector.connect()),
-            move || tls.get(),
-        );
+        let transport = Transport::new(self.address, move || connector.connect(), move || tls.get());
         let servers = Arc::clone(&self.servers);
         let same = Arc::clone(&transport);
         tasks.spawn_until_stop(async move {
@@ -56,7 +55,7 @@ impl Connector {
         tunnel::Config {
             server: self.address.to_string(),
             server_name: ServerName::IpAddress(self.address.ip().into()),
-            connect: Arc::new(move || connector.connect()),
+            connect: Arc::new(move || connector.connect().map_ok(|socket| Box::new(socket) as _).boxed()),
             tls: Arc::new(move || tls.get()),
             node,
         }

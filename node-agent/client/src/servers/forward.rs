@@ -4,7 +4,7 @@
 
 use std::{
     fs::File,
-    io::{Read as _, Seek as _, Write as _},
+    io::{self, Read as _, Seek as _, Write as _},
     net::{Ipv4Addr, TcpListener as StdTcpListener},
     path::Path,
     sync::Arc,
@@ -16,9 +16,15 @@ use futures::{
     FutureExt as _,
     stream::{FuturesUnordered, StreamExt as _},
 };
-use skiff_socket::budget::{DESCRIPTORS, Holder, Pool};
-use skiff_streaming::Duplex;
-use tokio::net::{TcpListener, TcpStream};
+use skiff_http::bulk::copy_both_ways;
+use skiff_socket::{
+    BufferedSocket,
+    budget::{DESCRIPTORS, Holder, Pool},
+};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::watch,
+};
 use tracing::warn;
 
 use super::Servers;
@@ -99,19 +105,23 @@ pub(super) async fn accept(servers: Arc<Servers>, listener: TcpListener) {
 }
 
 /// Copies the bytes of one connection until either side closes it, or its server fails.
-pub(super) async fn forward(servers: Arc<Servers>, mut near: impl Duplex) {
-    let Some((server, far)) = dial(&servers).await else {
-        return;
-    };
-    let mut lost = servers.subscribe_loss(&server);
+async fn forward(servers: Arc<Servers>, near: TcpStream) {
     // After any failure, the client sees its connection close and tries again.
-    let Ok(mut far) = skiff_socket::settle(far, DEAD_PEER_TIMEOUT) else {
+    let Ok((far, mut lost)) = connect(&servers).await else {
         return;
     };
     tokio::select! {
-        _ = tokio::io::copy_bidirectional(&mut near, &mut far) => {}
+        _ = copy_both_ways(near, far) => {}
         _ = lost.changed() => {}
     }
+}
+
+/// Connects to a server. The receiver is closed when that server fails.
+pub(super) async fn connect(servers: &Arc<Servers>) -> io::Result<(BufferedSocket, watch::Receiver<()>)> {
+    let refused = || io::Error::new(io::ErrorKind::NotConnected, "no API server accepts connections");
+    let (server, socket) = dial(servers).await.ok_or_else(refused)?;
+    let lost = servers.subscribe_loss(&server);
+    Ok((skiff_socket::settle(socket, DEAD_PEER_TIMEOUT)?, lost))
 }
 
 /// Connects to the server that accepts first. The current server has a head start; only the probe changes
@@ -140,6 +150,7 @@ async fn dial(servers: &Servers) -> Option<(String, TcpStream)> {
 #[cfg(test)]
 mod tests {
     use rustls::RootCertStore;
+    use skiff_streaming::Duplex;
     use skiff_tasks::Tasks;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -191,7 +202,7 @@ mod tests {
             .flat_map(|count| DESCRIPTORS.take(Pool::Forwarder, Holder::Process, count))
             .collect();
         assert_eq!(through_port().await, "");
-        assert_eq!(answer(connector.connect().unwrap()).await, "served");
+        assert_eq!(answer(connector.connect().await.unwrap()).await, "served");
     }
 
     async fn answer(mut socket: impl Duplex) -> String {
@@ -205,7 +216,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let tasks = Tasks::default();
         let (server, connector) = start(dir.path(), &tasks).await;
-        let mut client = connector.connect().unwrap();
+        let mut client = TcpStream::connect(connector.address).await.unwrap();
         let data = vec![7; 16 << 20];
         let sending = async {
             client.write_all(&data).await.unwrap();

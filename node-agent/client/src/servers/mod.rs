@@ -2,8 +2,9 @@
 //! to a healthy server.
 //!
 //! ```text
-//! kubectl ──127.0.0.1:6440──────────┬─► forwarder ──TLS, end to end──► the current server
-//! API client, tunnel ──socket pair──┘   probe: GET /readyz ──► on failure: a server that is ready
+//! kubectl ──127.0.0.1:6440──► forwarder ──┬──TLS, end to end──► the current server
+//! API client, tunnel ─────────────────────┘
+//! probe: GET /readyz ──► on failure: a server that is ready
 //! EndpointSlices of the service `kubernetes` ──► the server list, saved for the next start; the cluster's CAs
 //! ```
 //! When a server stops responding, its connections are closed, and their clients reconnect to another server.
@@ -13,6 +14,7 @@ mod connector;
 mod forward;
 mod identity;
 mod probe;
+mod socket;
 mod timeout;
 mod tls_source;
 
@@ -60,7 +62,7 @@ pub(crate) struct Servers {
     machine: ThisMachine,
     /// The forwarder's listening address, which the forwarder must not forward to.
     forwarder_address: String,
-    /// One sender per server. Each forwarded connection holds a receiver, and is closed when the sender is
+    /// One sender per server. Each connection to a server holds a receiver, and is closed when the sender is
     /// dropped.
     connections: Mutex<HashMap<String, watch::Sender<()>>>,
     probe: probe::TlsSettings,
