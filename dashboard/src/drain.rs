@@ -1,7 +1,7 @@
 //! Drains a node by the rules of `kubectl drain --ignore-daemonsets`. A drain advances only while the browser
 //! asks for progress.
 
-use std::time::Duration;
+use std::{collections::HashSet, time::Duration};
 
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -227,8 +227,9 @@ impl Drain {
 
     async fn refresh(&mut self) -> Result<(), Failure> {
         let node = self.api.get_same(&self.node.api_path(), &self.uid).await?;
+        let mut known: HashSet<_> = self.pods.iter().map(|pod| pod.object.uid().to_owned()).collect();
         for pod in self.list().await?.items("items") {
-            if self.pods.iter().all(|known| known.object.uid() != pod.uid()) {
+            if known.insert(pod.uid().to_owned()) {
                 self.pods.push(Pod::plan(&self.api, &node, pod.clone()).await?);
             }
         }
@@ -248,11 +249,11 @@ impl Drain {
             return Err(Failure::Refused("the node was uncordoned".into()));
         }
         let present = self.list().await?;
-        let is_present = |uid: &str| present.items("items").iter().any(|pod| pod.uid() == uid);
+        let present: HashSet<_> = present.items("items").iter().map(|pod| pod.uid()).collect();
         for pod in &mut self.pods {
             pod.state = match &pod.state {
                 State::Stays(_) => continue,
-                _ if !is_present(pod.object.uid()) => State::Gone,
+                _ if !present.contains(pod.object.uid()) => State::Gone,
                 State::Blocked(_, since) if since.elapsed() < EVICTION_INTERVAL => continue,
                 State::Planned | State::Blocked(..) => {
                     // A claim may have been deleted while the eviction waited.

@@ -2,15 +2,19 @@
 
 use std::{sync::Arc, time::Duration};
 
+use rustix::time::{ClockId, clock_gettime};
 use tokio::{sync::watch, time::Instant};
 
-use crate::{route::Route, server::App, views};
+use crate::{cache::LINGER, route::Route, server::App, views};
 
 /// How long a new page waits for its data before it is shown incomplete.
 const FIRST_RENDER_TIMEOUT: Duration = Duration::from_millis(700);
 const MIN_RENDER_INTERVAL: Duration = Duration::from_millis(250);
 /// Ages change without an event, and rendering keeps the page's feeds alive.
 const MAX_RENDER_INTERVAL: Duration = Duration::from_secs(2);
+/// The pause after a rendering is this multiple of its CPU time, so that a page of a busy, large cluster gets
+/// fewer updates and a tenth of a core.
+const PAUSE_FACTOR: u32 = 9;
 
 pub struct LivePage {
     app: Arc<App>,
@@ -47,19 +51,26 @@ impl LivePage {
             let _ = tokio::time::timeout(timeout, self.changes.changed()).await;
             let app = self.app.clone();
             let route = self.route.clone();
-            let started = Instant::now();
-            let render = move || views::render(&app.cache, &app.context, &route);
-            let page = tokio::task::spawn_blocking(render).await.ok()?;
+            let render = move || with_cpu_time(|| views::render(&app.cache, &app.context, &route));
+            let (page, cpu_time) = tokio::task::spawn_blocking(render).await.ok()?;
             if self.sent.is_empty() && page.is_loading && self.opened.elapsed() < FIRST_RENDER_TIMEOUT {
                 continue;
             }
-            // A busy, large cluster gets fewer updates instead of a whole core.
-            self.next_render =
-                Instant::now() + (started.elapsed() * 4).clamp(MIN_RENDER_INTERVAL, MAX_RENDER_INTERVAL);
+            // The pause ends well before the page's feeds would stop.
+            let pause = (cpu_time * PAUSE_FACTOR).clamp(MIN_RENDER_INTERVAL, LINGER / 2);
+            self.next_render = Instant::now() + pause;
             if page.html != self.sent {
                 self.sent = page.html;
                 return Some(&self.sent);
             }
         }
     }
+}
+
+/// Calls `work`, and also returns the CPU time that it took on this thread.
+fn with_cpu_time<T>(work: impl FnOnce() -> T) -> (T, Duration) {
+    let started = clock_gettime(ClockId::ThreadCPUTime);
+    let result = work();
+    let used = clock_gettime(ClockId::ThreadCPUTime) - started;
+    (result, used.try_into().unwrap_or_default())
 }

@@ -3,7 +3,10 @@
 use serde_json::Value;
 
 use super::Case;
-use crate::object::{Object as _, plain, selects};
+use crate::{
+    cache::Lookup,
+    object::{Object as _, plain, selects},
+};
 
 const VOLUME: (&str, &str) = ("", "PersistentVolume");
 /// The most volumes that one claim's problem names.
@@ -11,17 +14,14 @@ const MAX_NAMED: usize = 3;
 
 /// Returns a sentence for each of the first unbound volumes that a claim names, or that have its class.
 pub fn volume_mismatches(case: &Case, claim: &Value) -> Vec<String> {
-    let is_candidate = |volume: &Value| match claim.text("spec.volumeName") {
-        "" => {
-            volume.text("spec.storageClassName") == claim.text("spec.storageClassName")
-                && volume.at("status.phase") != "Bound"
-        }
-        name => volume.name() == name,
+    let candidates = match claim.text("spec.volumeName") {
+        "" => Lookup::UnboundInClass(claim.text("spec.storageClassName")),
+        name => Lookup::Named(name),
     };
-    let volumes = case.evidence.find(VOLUME, "", is_candidate);
-    let sentences = volumes.iter().filter_map(|volume| {
-        let obstacle = obstacle(claim, &volume.object)?;
-        Some(format!("PersistentVolume {} {obstacle}.", volume.object.name()))
+    let volumes = case.evidence.list_kind(VOLUME, "");
+    let sentences = volumes.find("", candidates).filter_map(|volume| {
+        let obstacle = obstacle(claim, volume)?;
+        Some(format!("PersistentVolume {} {obstacle}.", volume.name()))
     });
     sentences.take(MAX_NAMED).collect()
 }

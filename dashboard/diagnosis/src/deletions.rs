@@ -23,14 +23,23 @@ const REMAINDERS: [&str; 2] = ["NamespaceContentRemaining", "NamespaceFinalizers
 
 pub fn check(case: &Case, report: &mut Report) {
     let mut groups = HashMap::<_, usize>::new();
-    for subject in case
-        .subjects
-        .iter()
-        .filter(|subject| subject.object.is_deleting())
-    {
+    let deleting = || {
+        case.subjects
+            .iter()
+            .filter(|subject| subject.object.is_deleting())
+    };
+    let mut holders = HashMap::<_, Vec<_>>::new();
+    for subject in deleting() {
+        holders
+            .entry(subject.object.namespace())
+            .or_default()
+            .push(subject);
+    }
+    for subject in deleting() {
         let object = &*subject.object;
         if subject.resource == NAMESPACES {
-            namespace(case, subject, report);
+            let holders = holders.remove(object.name()).unwrap_or_default();
+            namespace(case, subject, holders, report);
             continue;
         }
         if !is_overdue(object) {
@@ -76,11 +85,8 @@ fn finalizers(object: &Value) -> Vec<String> {
 
 /// Reports a namespace with the objects that hold it. If those cannot be read, its conditions still name
 /// their kinds and finalizers.
-fn namespace(case: &Case, subject: &Subject, report: &mut Report) {
+fn namespace(case: &Case, subject: &Subject, mut holders: Vec<&Subject>, report: &mut Report) {
     let object = &*subject.object;
-    let is_holder =
-        |other: &&Subject| other.object.namespace() == object.name() && other.object.is_deleting();
-    let mut holders = Vec::from_iter(case.subjects.iter().filter(is_holder));
     let is_stopping = |holder: &&Subject| holder.resource == PODS && !is_overdue(&holder.object);
     // The rest of a namespace is deleted only after its pods, which may have a long grace period.
     if !is_overdue(object) || !holders.is_empty() && holders.iter().all(is_stopping) {
@@ -88,7 +94,7 @@ fn namespace(case: &Case, subject: &Subject, report: &mut Report) {
         return;
     }
     // An object with only Kubernetes' own finalizers usually waits for one of the others.
-    holders.sort_by_key(|holder| {
+    holders.sort_by_cached_key(|holder| {
         let is_secondary = finalizers(&holder.object).iter().all(|name| is_built_in(name));
         (is_stopping(holder), is_secondary)
     });

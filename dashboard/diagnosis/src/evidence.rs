@@ -8,12 +8,13 @@ use std::{
 };
 
 use serde_json::Value;
+use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 
 use super::Subject;
 use crate::{
     api::{EVENTS, Failure, JOBS, NODES, Resource, SLICES},
-    cache::{Cache, Collection, Representation, Snapshot},
-    object::{Object as _, event_time, slice_service},
+    cache::{Cache, Collection, Lookup, Representation, Snapshot},
+    object::{Object as _, event_time},
     outdated::is_past,
 };
 
@@ -22,19 +23,28 @@ const MAX_NODES: usize = 50;
 const OBJECT_POLL: Duration = Duration::from_secs(5);
 const NODE_POLL: Duration = Duration::from_secs(5);
 
-type Groups = HashMap<String, Vec<Arc<Value>>>;
-
 /// Whether each kind is listed once for all namespaces, or once for each.
 pub enum Listing {
     ClusterWide,
     PerNamespace,
 }
 
+impl Listing {
+    /// Returns the listing for a diagnosis of one namespace, or of all for an empty one.
+    pub fn covering(namespace: &str) -> Self {
+        match namespace {
+            "" => Self::ClusterWide,
+            _ => Self::PerNamespace,
+        }
+    }
+}
+
 pub struct Evidence<'a> {
     pub cache: &'a Cache,
     listing: Listing,
-    /// Grouped objects, keyed by the path of their collection. `None` marks a collection that is not loaded.
-    groups: RefCell<HashMap<String, Option<Groups>>>,
+    /// The collections by path, as they were first read, so that changes during a diagnosis do not make it
+    /// build their indexes again. `None` marks a collection that is not loaded.
+    collections: RefCell<HashMap<String, Option<Arc<Collection>>>>,
     unchecked: RefCell<BTreeSet<String>>,
     loading: RefCell<BTreeSet<String>>,
 }
@@ -44,7 +54,7 @@ impl<'a> Evidence<'a> {
         Self {
             cache,
             listing,
-            groups: RefCell::default(),
+            collections: RefCell::default(),
             unchecked: RefCell::default(),
             loading: RefCell::default(),
         }
@@ -88,19 +98,24 @@ impl<'a> Evidence<'a> {
     pub fn list(&self, resource: &Resource, namespace: &str) -> Option<Arc<Collection>> {
         let fields = if *resource == EVENTS { "type=Warning" } else { "" };
         let path = resource.collection(self.widen(namespace));
-        self.read(
-            &resource.plural,
-            self.cache.collection(&path, fields, Representation::Objects),
-        )
+        let mut collections = self.collections.borrow_mut();
+        let collection = collections.entry(path).or_insert_with_key(|path| {
+            let snapshot = self.cache.collection(path, fields, Representation::Objects);
+            self.read(&resource.plural, snapshot)
+        });
+        collection.clone()
     }
 
-    /// Returns the objects of a kind that `wanted` accepts, or none if the cluster does not serve the kind.
-    pub fn find(
-        &self,
-        (group, kind): (&str, &str),
-        namespace: &str,
-        wanted: impl Fn(&Value) -> bool,
-    ) -> Vec<Subject> {
+    /// Returns a collection like [`Self::list`]. It is empty if the kind is not served or cannot be read.
+    pub fn list_kind(&self, (group, kind): (&str, &str), namespace: &str) -> Arc<Collection> {
+        let kinds = self.read("discovery", self.cache.kinds()).unwrap_or_default();
+        let kind = kinds.get(group, kind);
+        kind.and_then(|kind| self.list(&kind.resource, namespace))
+            .unwrap_or_default()
+    }
+
+    /// Returns the matching objects of a kind, or none if the cluster does not serve the kind.
+    pub fn find(&self, (group, kind): (&str, &str), namespace: &str, lookup: Lookup) -> Vec<Subject> {
         let kinds = self.read("discovery", self.cache.kinds()).unwrap_or_default();
         let Some(kind) = kinds.get(group, kind) else {
             return Vec::new();
@@ -112,11 +127,7 @@ impl<'a> Evidence<'a> {
             kind: kind.name.clone(),
             object: object.clone(),
         };
-        objects
-            .within(namespace)
-            .filter(|object| wanted(object))
-            .map(subject)
-            .collect()
+        objects.find(namespace, lookup).map(subject).collect()
     }
 
     /// Finds objects like [`Self::find`], but records no gap if the user may not read them. That suits the
@@ -125,7 +136,7 @@ impl<'a> Evidence<'a> {
         &self,
         (group, kind): (&str, &str),
         namespace: &str,
-        wanted: impl Fn(&Value) -> bool,
+        lookup: Lookup,
     ) -> Vec<Subject> {
         let kinds = self.read("discovery", self.cache.kinds()).unwrap_or_default();
         let is_forbidden = kinds.get(group, kind).is_some_and(|kind| {
@@ -136,31 +147,16 @@ impl<'a> Evidence<'a> {
         if is_forbidden {
             return Vec::new();
         }
-        self.find((group, kind), namespace, wanted)
-    }
-
-    fn group(
-        &self,
-        resource: &Resource,
-        namespace: &str,
-        key_of: fn(&Value) -> String,
-        key: &str,
-    ) -> Option<Vec<Arc<Value>>> {
-        let mut all = self.groups.borrow_mut();
-        let groups = all
-            .entry(resource.collection(self.widen(namespace)))
-            .or_insert_with(|| {
-                let mut groups = Groups::new();
-                for object in self.list(resource, namespace)?.within("") {
-                    groups.entry(key_of(object)).or_default().push(object.clone());
-                }
-                Some(groups)
-            });
-        Some(groups.as_ref()?.get(key).cloned().unwrap_or_default())
+        self.find((group, kind), namespace, lookup)
     }
 
     pub fn slices(&self, service: &Value) -> Option<Vec<Arc<Value>>> {
-        self.group(&SLICES, service.namespace(), slice_service, &service.key())
+        let all = self.list(&SLICES, service.namespace())?;
+        let own = all.find(
+            service.namespace(),
+            Lookup::Labelled(SERVICE_NAME, service.name()),
+        );
+        Some(own.cloned().collect())
     }
 
     /// Returns an object's latest warning event.
@@ -182,12 +178,14 @@ impl<'a> Evidence<'a> {
             "" => "default",
             own => own,
         };
-        // The key includes the namespace, so that one tenant's event cannot explain another tenant's object.
-        let key_of = |event: &Value| [event.namespace(), event.text("involvedObject.uid")].join("/");
-        let key = [namespace, object.uid()].join("/");
-        let mut events = self.group(&EVENTS, namespace, key_of, &key).unwrap_or_default();
-        events.retain(|event| !is_past(object, event, || self.list(&JOBS, namespace)));
-        events
+        let Some(all) = self.list(&EVENTS, namespace) else {
+            return Vec::new();
+        };
+        // Only this namespace is searched, so that one tenant's event cannot explain another tenant's object.
+        all.find(namespace, Lookup::EventsAbout(object.uid()))
+            .filter(|event| !is_past(object, event, || self.list(&JOBS, namespace)))
+            .cloned()
+            .collect()
     }
 
     /// Returns a collection with the warning events of a namespace.

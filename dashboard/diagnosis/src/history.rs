@@ -8,7 +8,8 @@ use skiff_objects::{Conditions as _, PodFacts as _};
 use super::Case;
 use crate::{
     api::{CRON_JOBS, DEPLOYMENTS, JOBS, PODS},
-    object::{Object as _, selects},
+    cache::Lookup,
+    object::Object as _,
 };
 
 fn owner(object: &Value) -> &str {
@@ -37,31 +38,33 @@ pub fn forget(case: &mut Case) {
             settled.insert(job.uid());
         }
     }
-    let mut available = HashMap::<_, Vec<_>>::new();
-    for object in case
+    let mut failed_replicas = HashMap::<_, HashSet<_>>::new();
+    let pods = case.subjects_of(&PODS).map(|pod| &*pod.object);
+    for pod in pods.filter(|pod| pod.phase() == "Failed" && !case.is_root(pod)) {
+        if settled.contains(owner(pod)) {
+            past.insert(pod.uid().to_owned());
+        } else if pod
+            .controller()
+            .is_some_and(|owner| owner["kind"] == "ReplicaSet")
+        {
+            failed_replicas
+                .entry(pod.namespace())
+                .or_default()
+                .insert(pod.uid());
+        }
+    }
+    for deployment in case
         .subjects_of(&DEPLOYMENTS)
         .map(|deployment| &*deployment.object)
     {
-        if object.int("status.availableReplicas") >= object.int("spec.replicas") {
-            available
-                .entry(object.namespace())
-                .or_default()
-                .push(object.at("spec.selector"));
-        }
-    }
-    for pod in case
-        .subjects_of(&PODS)
-        .map(|pod| &*pod.object)
-        .filter(|pod| pod.phase() == "Failed" && !case.is_root(pod))
-    {
-        let mut selectors = available.get(pod.namespace()).into_iter().flatten();
-        let is_replica = pod
-            .controller()
-            .is_some_and(|owner| owner["kind"] == "ReplicaSet");
-        if settled.contains(owner(pod))
-            || (is_replica && selectors.any(|selector| selects(selector, pod.at("metadata.labels"))))
+        let namespace = deployment.namespace();
+        if let Some(failed) = failed_replicas.get(namespace)
+            && deployment.int("status.availableReplicas") >= deployment.int("spec.replicas")
+            && let Some(pods) = case.evidence.list(&PODS, namespace)
         {
-            past.insert(pod.uid().to_owned());
+            let own = pods.find(namespace, Lookup::SelectedBy(deployment.at("spec.selector")));
+            let replaced = own.map(|pod| pod.uid()).filter(|uid| failed.contains(uid));
+            past.extend(replaced.map(str::to_owned));
         }
     }
     case.subjects

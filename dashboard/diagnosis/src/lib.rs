@@ -35,6 +35,7 @@ mod scope;
 pub mod secret_filter;
 mod services;
 mod text;
+mod typos;
 mod warnings;
 mod workloads;
 
@@ -206,6 +207,14 @@ pub struct Report {
 }
 
 impl Report {
+    /// Puts the worst problems first, and causes before symptoms.
+    fn ranked(mut self) -> Self {
+        self.problems.sort_by_key(|Problem { tone, subject, .. }| {
+            (*tone, subject.resource != NODES, subject.resource != PODS)
+        });
+        self
+    }
+
     /// Whether some evidence has not arrived yet.
     pub fn is_loading(&self) -> bool {
         !self.loading.is_empty()
@@ -259,13 +268,41 @@ impl Report {
     }
 }
 
+type Check = fn(&Case, &mut Report);
+
+/// All checks, in the order in which a request passes the objects.
+const CHECKS: &[Check] = &[
+    other_kinds::check,
+    routes::check,
+    services::check,
+    workloads::check,
+    pods::check,
+    logs::check_ready,
+    addresses::check,
+    policies::check,
+    cluster::claims,
+    deletions::check,
+    cluster::nodes,
+    cluster::control_plane,
+    warnings::check,
+];
+/// Those of [`CHECKS`] that can find a problem which breaks a route or a Service.
+const TRAFFIC_CHECKS: &[Check] = &[
+    routes::check,
+    services::check,
+    pods::check,
+    policies::check,
+    deletions::check,
+    warnings::check,
+];
+
 /// The input of the checks.
 struct Case<'a> {
     evidence: Evidence<'a>,
     subjects: Vec<Subject>,
     /// The object that the user asked about.
     root: Option<&'a Subject>,
-    /// The namespace that the user asked about; empty for all.
+    /// The namespace that is diagnosed as a whole; empty for all.
     namespace: Option<&'a str>,
 }
 
@@ -286,25 +323,10 @@ impl Case<'_> {
         self.root.is_none() && is_starting(pod, pod.time("metadata.creationTimestamp"))
     }
 
-    /// Runs the checks in the order in which a request passes the objects.
-    fn check(mut self) -> Report {
+    fn check(mut self, checks: &[Check]) -> Report {
         history::forget(&mut self);
         let mut report = Report::default();
-        for check in [
-            other_kinds::check,
-            routes::check,
-            services::check,
-            workloads::check,
-            pods::check,
-            logs::check_ready,
-            addresses::check,
-            policies::check,
-            cluster::claims,
-            deletions::check,
-            cluster::nodes,
-            cluster::control_plane,
-            warnings::check,
-        ] {
+        for check in checks {
             check(&self, &mut report);
         }
         (report.unchecked, report.loading) = self.evidence.gaps();
@@ -338,32 +360,30 @@ fn is_starting(pod: &Value, since: Option<Timestamp>) -> bool {
 /// Diagnoses the nodes and one namespace, or all for an empty one. The worst problems come first, and causes
 /// before symptoms.
 pub fn diagnose_namespace(cache: &Cache, namespace: &str) -> Report {
-    examine(cache, namespace, other_kinds::suspects)
-}
-
-/// Diagnoses like [`diagnose_namespace`], but only the watched kinds, which suffices for Services and routes.
-pub fn diagnose_watched_kinds(cache: &Cache, namespace: &str) -> Report {
-    examine(cache, namespace, |_, _| Vec::new())
-}
-
-fn examine(cache: &Cache, namespace: &str, further: fn(&Evidence, &str) -> Vec<Subject>) -> Report {
-    let evidence = match namespace {
-        "" => Evidence::new(cache, Listing::ClusterWide),
-        _ => Evidence::new(cache, Listing::PerNamespace),
-    };
+    let evidence = Evidence::new(cache, Listing::covering(namespace));
     let mut subjects = scope::everything(&evidence, namespace);
-    subjects.extend(further(&evidence, namespace));
-    let mut report = Case {
+    subjects.extend(other_kinds::suspects(&evidence, namespace));
+    let case = Case {
         evidence,
         subjects,
         root: None,
         namespace: Some(namespace),
-    }
-    .check();
-    report.problems.sort_by_key(|Problem { tone, subject, .. }| {
-        (*tone, subject.resource != NODES, subject.resource != PODS)
-    });
-    report
+    };
+    case.check(CHECKS).ranked()
+}
+
+/// Finds the problems of [`diagnose_namespace`] that break a route or a Service, in the same order. It does
+/// not look for the others.
+pub fn diagnose_traffic(cache: &Cache, namespace: &str) -> Report {
+    let evidence = Evidence::new(cache, Listing::covering(namespace));
+    let subjects = scope::traffic(&evidence, namespace);
+    let case = Case {
+        evidence,
+        subjects,
+        root: None,
+        namespace: None,
+    };
+    case.check(TRAFFIC_CHECKS).ranked()
 }
 
 /// Diagnoses an object and those that it depends on, from symptom to cause.
@@ -379,7 +399,7 @@ pub fn diagnose_object(cache: &Cache, root: &Subject) -> Report {
         root: Some(root),
         namespace: None,
     }
-    .check()
+    .check(CHECKS)
 }
 
 #[cfg(test)]

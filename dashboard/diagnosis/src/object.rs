@@ -232,7 +232,12 @@ impl IngressRule<'_> {
     /// Whether `ingress` has a TLS entry for this rule's host.
     pub fn has_tls(&self, ingress: &Value) -> bool {
         let mut lists = ingress.items("spec.tls").iter().map(|tls| tls.items("hosts"));
-        lists.any(|hosts| hosts.is_empty() || hosts.iter().any(|host| covers(&plain(host), self.host)))
+        lists.any(|hosts| {
+            hosts.is_empty()
+                || hosts
+                    .iter()
+                    .any(|host| covers(host.as_str().unwrap_or_default(), self.host))
+        })
     }
 
     /// Returns host and path, with `*` for any host.

@@ -13,6 +13,7 @@ use skiff_objects::{Conditions as _, PodFacts as _, ServiceFacts as _};
 use super::{Case, is_starting, scope};
 use crate::{
     api::{PODS, SERVICES, escape},
+    cache::Lookup,
     format,
     object::{Object as _, container_statuses, pod_state},
 };
@@ -45,15 +46,19 @@ pub struct Ports {
     answers: Vec<Arc<Value>>,
 }
 
+/// Whether the ports of a pod are checked, which needs it to run in a network namespace of its own.
+pub fn are_checked(pod: &Value) -> bool {
+    matches!(pod_state(pod).1, "Running" | "NotReady") && !pod.uses_host_network()
+}
+
 impl Ports {
     pub fn read(case: &Case) -> Self {
-        let is_running =
-            |pod: &&Value| matches!(pod_state(pod).1, "Running" | "NotReady") && !pod.uses_host_network();
-        let pods = Vec::from_iter(case.subjects_of(&PODS).map(|pod| &*pod.object).filter(is_running));
+        let pods = case.subjects_of(&PODS).map(|pod| &*pod.object);
+        let pods = Vec::from_iter(pods.filter(|pod| are_checked(pod)));
         let mut clients: HashMap<_, _> = pods.iter().map(|pod| (pod.key(), probes(pod))).collect();
         let mut services = Vec::from_iter(case.subjects_of(&SERVICES).cloned());
         if let ([], Some(pod)) = (&*services, pods.first()) {
-            services = case.evidence.find(scope::SERVICE, pod.namespace(), |_| true);
+            services = case.evidence.find(scope::SERVICE, pod.namespace(), Lookup::All);
         }
         for service in services.iter().map(|service| &*service.object) {
             for slice in case.evidence.slices(service).unwrap_or_default() {

@@ -1,6 +1,8 @@
 //! The reasons of all warnings and problems, each with its remedy and the rule for how long it lasts. A test
 //! checks that the table has every reason which skiff can emit.
 
+use std::{collections::HashMap, sync::LazyLock};
+
 use self::WarningLifetime::{
     Followed, Limit, Obstacle, Once, Restated, Retried, Unchanged, Unhealthy, Unknown,
 };
@@ -189,15 +191,24 @@ pub(crate) const TABLE: &[(&str, WarningLifetime, &str)] = &[
 
 /// Returns how long a warning with this reason lasts, and the template of its remedy.
 pub fn look_up(reason: &str) -> (WarningLifetime, &'static str) {
-    let find =
-        |matches: &dyn Fn(&str) -> bool| TABLE.iter().find(|(reasons, ..)| reasons.split(' ').any(matches));
-    let has_prefix = |pattern: &str| {
-        pattern
-            .strip_suffix('*')
-            .is_some_and(|prefix| reason.starts_with(prefix))
-    };
-    let row = find(&|pattern| pattern == reason).or_else(|| find(&has_prefix));
-    row.map_or((Unknown, GENERAL), |(_, lasts, remedy)| (*lasts, *remedy))
+    type Row = (WarningLifetime, &'static str);
+    fn patterns() -> impl DoubleEndedIterator<Item = (&'static str, Row)> {
+        TABLE.iter().flat_map(|&(reasons, lasts, remedy)| {
+            reasons.split(' ').map(move |pattern| (pattern, (lasts, remedy)))
+        })
+    }
+    // The first row of a reason wins.
+    static EXACT: LazyLock<HashMap<&str, Row>> = LazyLock::new(|| patterns().rev().collect());
+    static PREFIXES: LazyLock<Vec<(&str, Row)>> = LazyLock::new(|| {
+        let prefixes = patterns().filter_map(|(pattern, row)| Some((pattern.strip_suffix('*')?, row)));
+        prefixes.collect()
+    });
+    let by_prefix = || Some(&PREFIXES.iter().find(|(prefix, _)| reason.starts_with(prefix))?.1);
+    EXACT
+        .get(reason)
+        .or_else(by_prefix)
+        .copied()
+        .unwrap_or((Unknown, GENERAL))
 }
 
 /// Returns the template of the remedy for a reason.

@@ -50,10 +50,11 @@ fn concerns(case: &Case, service: &str) -> bool {
 
 pub fn check(case: &Case, report: &mut Report) {
     errors(case, report);
+    let mut service_names = HashMap::new();
     for subject in &case.subjects {
         if subject.resource == INGRESSES {
             class(case, subject, report);
-            references(case, subject, report);
+            references(case, subject, &mut service_names, report);
             report.notes.extend(front_page_only(subject).map(Into::into));
         } else if subject.resource.group == GATEWAY_GROUP {
             conditions(case, subject, report);
@@ -75,7 +76,14 @@ fn front_page_only(subject: &Subject) -> Option<String> {
     })
 }
 
-fn references(case: &Case, subject: &Subject, report: &mut Report) {
+/// Reports the first backend of an Ingress that does not exist. `service_names` keeps the enumeration of
+/// each namespace's Services for the next Ingress.
+fn references(
+    case: &Case,
+    subject: &Subject,
+    service_names: &mut HashMap<String, String>,
+    report: &mut Report,
+) {
     let ingress = &*subject.object;
     let namespace = subject.object.namespace();
     let Some(services) = case.evidence.list(&SERVICES, namespace) else {
@@ -85,7 +93,10 @@ fn references(case: &Case, subject: &Subject, report: &mut Report) {
     {
         let Some(service) = services.get(namespace, rule.service) else {
             let why = format!("Service {} does not exist.", rule.service);
-            let existing = Vec::from_iter(services.within(namespace).map(|other| other.name().to_owned()));
+            let existing = service_names.entry(namespace.into()).or_insert_with(|| {
+                let names = services.within(namespace).map(|other| other.name().to_owned());
+                format::some_of(&Vec::from_iter(names))
+            });
             let template = if existing.is_empty() {
                 "Create Service {service} in namespace {namespace}."
             } else {
@@ -94,10 +105,7 @@ fn references(case: &Case, subject: &Subject, report: &mut Report) {
             let problem = report.add(subject, Tone::Bad, "MissingService", why);
             problem.advise(
                 template,
-                &[
-                    ("service", rule.service),
-                    ("existing", &format::some_of(&existing)),
-                ],
+                &[("service", rule.service), ("existing", existing.as_str())],
             );
             return;
         };

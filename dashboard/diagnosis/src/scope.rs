@@ -5,12 +5,11 @@ use std::collections::HashSet;
 use serde_json::Value;
 use skiff_objects::PodFacts as _;
 
-use super::{Subject, evidence::Evidence, routes};
+use super::{Subject, evidence::Evidence, ports, routes};
 use crate::{
     api::SERVICES,
-    object::{
-        GATEWAY_GROUP, Object as _, ROUTE_KINDS, Tone, namespace_of, pod_state, selects, service_selects,
-    },
+    cache::Lookup,
+    object::{GATEWAY_GROUP, Object as _, ROUTE_KINDS, Tone, namespace_of, pod_state},
 };
 
 /// A route can name any number of namespaces, and each costs watches.
@@ -39,7 +38,8 @@ fn all_routes(evidence: &Evidence, namespace: &str, wanted: impl Fn(&Value) -> b
     let kinds = ROUTE_KINDS.map(|kind| (GATEWAY_GROUP, kind));
     let kinds = [INGRESS].into_iter().chain(kinds);
     kinds
-        .flat_map(|kind| evidence.find(kind, namespace, &wanted))
+        .flat_map(|kind| evidence.find(kind, namespace, Lookup::All))
+        .filter(|route| wanted(&route.object))
         .collect()
 }
 
@@ -73,9 +73,18 @@ pub fn everything(evidence: &Evidence, namespace: &str) -> Vec<Subject> {
     let own = evidence.fetch(NAMESPACE, "", namespace);
     let kinds = listed_kinds().chain(cluster_kinds.iter().copied());
     kinds
-        .flat_map(|kind| evidence.find(kind, namespace, |_| true))
+        .flat_map(|kind| evidence.find(kind, namespace, Lookup::All))
         .chain(own.filter(|own| own.object.is_deleting()))
         .collect()
+}
+
+/// Returns the objects whose problems can break a route or a Service. A pod's can only while it runs.
+pub fn traffic(evidence: &Evidence, namespace: &str) -> Vec<Subject> {
+    let mut subjects = evidence.find(POD, namespace, Lookup::All);
+    subjects.retain(|pod| ports::are_checked(&pod.object));
+    subjects.extend(evidence.find(SERVICE, namespace, Lookup::All));
+    subjects.extend(all_routes(evidence, namespace, |_| true));
+    subjects
 }
 
 /// Returns `root` and all objects that it depends on.
@@ -89,7 +98,7 @@ pub fn follow(evidence: &Evidence, root: &Subject) -> Vec<Subject> {
             return Vec::new();
         }
         namespaces.insert(namespace.into());
-        evidence.find(kind, namespace, |other| other.name() == name)
+        evidence.find(kind, namespace, Lookup::Named(name))
     };
     if (&*root.resource.group, &*root.kind) == GATEWAY {
         let is_attached =
@@ -130,9 +139,8 @@ fn parents(route: &Value) -> impl Iterator<Item = (&str, &str)> {
 
 /// Returns the workloads whose pods a Service selects, even while they have none.
 pub fn workloads_of(evidence: &Evidence, service: &Value) -> Vec<Subject> {
-    let is_selected = |workload: &Value| service_selects(service, workload.at("spec.template"));
     WORKLOADS
-        .map(|kind| evidence.find(kind, service.namespace(), is_selected))
+        .map(|kind| evidence.find(kind, service.namespace(), Lookup::WorkloadsBehind(service)))
         .concat()
 }
 
@@ -150,13 +158,7 @@ fn dependencies(
 ) -> Vec<Subject> {
     let object = &*subject.object;
     let namespace = subject.object.namespace();
-    let is_owned = |child: &Value| {
-        child
-            .items("metadata.ownerReferences")
-            .iter()
-            .any(|owner| owner["uid"] == object.uid())
-    };
-    let owned = |kind| evidence.find(kind, namespace, is_owned);
+    let owned = |kind| evidence.find(kind, namespace, Lookup::OwnedBy(object.uid()));
     match (&*subject.resource.group, &*subject.kind) {
         _ if routes::is_route(subject) => {
             let references = routes::backends(object)
@@ -168,18 +170,16 @@ fn dependencies(
         }
         SERVICE => [
             workloads_of(evidence, object),
-            evidence.find(POD, namespace, |pod| service_selects(object, pod)),
+            evidence.find(POD, namespace, Lookup::PodsBehind(object)),
         ]
         .concat(),
-        kind @ ("apps", "Deployment" | "StatefulSet" | "DaemonSet" | "ReplicaSet") => [
-            evidence.find(POD, namespace, |pod| {
-                selects(object.at("spec.selector"), pod.at("metadata.labels"))
-            }),
-            evidence.find(AUTOSCALER, namespace, |autoscaler| {
-                scale_target(autoscaler) == (kind, object.name())
-            }),
-        ]
-        .concat(),
+        kind @ ("apps", "Deployment" | "StatefulSet" | "DaemonSet" | "ReplicaSet") => {
+            let mut found = evidence.find(POD, namespace, Lookup::SelectedBy(object.at("spec.selector")));
+            let mut autoscalers = evidence.find(AUTOSCALER, namespace, Lookup::Scaling(object.name()));
+            autoscalers.retain(|autoscaler| scale_target(&autoscaler.object).0 == kind);
+            found.extend(autoscalers);
+            found
+        }
         JOB | ("", "ReplicationController") => owned(POD),
         CRON_JOB => owned(JOB),
         // With a pool, a Service holds the Gateway's address.

@@ -8,16 +8,16 @@ use skiff_protocol::{
     sleep::Reason,
 };
 
-use super::{Case, Report, Subject, Text, scope};
+use super::{Case, Report, Subject, Text, scope, typos::SelectorTypos};
 use crate::{
     api::{PODS, SERVICES},
+    cache::Lookup,
     format,
-    object::{
-        Object as _, Tone, is_asleep, needs_endpoints, plain, ready_endpoints, service_selects, sleep_state,
-    },
+    object::{Object as _, Tone, is_asleep, needs_endpoints, plain, ready_endpoints, sleep_state},
 };
 
 pub fn check(case: &Case, report: &mut Report) {
+    let mut typos = SelectorTypos::default();
     for subject in case.subjects_of(&SERVICES) {
         for kind in [UNREACHABLE, PORTS_REFUSED] {
             if let Some(fault) = subject.object.condition_if(kind, "True") {
@@ -40,13 +40,13 @@ pub fn check(case: &Case, report: &mut Report) {
             }
             // A rollout blocks sleep only until it ends. If it is stuck, a pod shows the problem.
             Some((Reason::Blocked, _)) if is_rolling_out(case, &subject.object) => {
-                endpoints(case, subject, report)
+                endpoints(case, subject, &mut typos, report)
             }
             Some((Reason::Blocked | Reason::Unsupported, why)) => {
                 report.add(subject, Tone::Warn, "CannotSleep", Text::marked(why));
-                endpoints(case, subject, report);
+                endpoints(case, subject, &mut typos, report);
             }
-            Some((Reason::Awake, _)) | None => endpoints(case, subject, report),
+            Some((Reason::Awake, _)) | None => endpoints(case, subject, &mut typos, report),
         }
     }
 }
@@ -65,7 +65,7 @@ fn is_rolling_out(case: &Case, service: &Value) -> bool {
         })
 }
 
-fn endpoints(case: &Case, subject: &Subject, report: &mut Report) {
+fn endpoints(case: &Case, subject: &Subject, typos: &mut SelectorTypos, report: &mut Report) {
     let service = &*subject.object;
     let Some(slices) = case.evidence.slices(service) else {
         return;
@@ -79,7 +79,7 @@ fn endpoints(case: &Case, subject: &Subject, report: &mut Report) {
         port["targetPort"].is_string() && resolved.all(|other| other.text("name") != port.text("name"))
     };
     if serving.is_empty() {
-        if let Some((why, remedy)) = explain(case, subject) {
+        if let Some((why, remedy)) = explain(case, subject, typos) {
             report.add(subject, Tone::Warn, "NoEndpoints", why).remedy = remedy;
         }
     } else if let Some(port) = service.items("spec.ports").iter().find(is_unresolved) {
@@ -100,9 +100,7 @@ fn endpoints(case: &Case, subject: &Subject, report: &mut Report) {
 /// Returns the name, or else the number, of each port that one of a Service's pods declares.
 fn declared_ports(case: &Case, service: &Value) -> Vec<String> {
     let pods = case.evidence.list(&PODS, service.namespace()).unwrap_or_default();
-    let pod = pods
-        .within(service.namespace())
-        .find(|pod| service_selects(service, pod));
+    let pod = pods.find(service.namespace(), Lookup::PodsBehind(service)).next();
     let ports = pod.into_iter().flat_map(|pod| pod.pod_ports());
     ports
         .map(|port| plain(port.get("name").unwrap_or(&port["containerPort"])))
@@ -118,7 +116,7 @@ fn wrong_protocol(case: &Case, service: &Value) -> Option<String> {
     }
     let first = ports.first()?;
     let pods = case.evidence.list(&PODS, namespace)?;
-    let pod = pods.within(namespace).find(|pod| service_selects(service, pod))?;
+    let pod = pods.find(namespace, Lookup::PodsBehind(service)).next()?;
     let declares = |port: &Value, protocol: &str| {
         let mut declared = pod.pod_ports();
         declared.any(|own| own["containerPort"] == port["targetPort"] && own["protocol"] == protocol)
@@ -142,7 +140,7 @@ fn terms(service: &Value, labels: &Value) -> String {
 }
 
 /// Explains the lack of endpoints, unless it is expected, and returns the remedy.
-fn explain(case: &Case, subject: &Subject) -> Option<(String, Text)> {
+fn explain(case: &Case, subject: &Subject, typos: &mut SelectorTypos) -> Option<(String, Text)> {
     let service = &*subject.object;
     let terms = terms(service, service.at("spec.selector"));
     if terms.is_empty() {
@@ -156,8 +154,7 @@ fn explain(case: &Case, subject: &Subject) -> Option<(String, Text)> {
             subject.remedy("NoEndpoints"),
         ));
     };
-    let all = Vec::from_iter(all.within(service.namespace()).map(|pod| &**pod));
-    let pods = Vec::from_iter(all.iter().filter(|pod| service_selects(service, pod)));
+    let pods = Vec::from_iter(all.find(service.namespace(), Lookup::PodsBehind(service)));
     let workloads = scope::workloads_of(&case.evidence, service);
     let is_stopped = workloads
         .iter()
@@ -177,7 +174,10 @@ fn explain(case: &Case, subject: &Subject) -> Option<(String, Text)> {
                     "Find out why it has no pods with `skiff why {object} -n {namespace}`.",
                     &[],
                 ),
-                None => correct_selector(service, &all).unwrap_or_else(|| subject.remedy("NoEndpoints")),
+                None => match typos.meant_pod(service, &all) {
+                    Some(pod) => correct_selector(service, pod),
+                    None => subject.remedy("NoEndpoints"),
+                },
             };
             (format!("No pod matches its selector {terms}."), remedy)
         }
@@ -195,37 +195,12 @@ fn explain(case: &Case, subject: &Subject) -> Option<(String, Text)> {
     })
 }
 
-/// Proposes the labels of the pod that a selector with a typing error most likely means. The values must
-/// begin or end alike for half of their length.
-fn correct_selector(service: &Value, pods: &[&Value]) -> Option<Text> {
-    let likeness = |pod: &Value| {
-        let mut sum = 0;
-        for (key, wanted) in service.entries("spec.selector") {
-            let wanted = wanted.as_str()?;
-            let found = pod.at("metadata.labels")[key].as_str()?;
-            let is_same = |(one, other): &(u8, u8)| one.eq_ignore_ascii_case(other);
-            let start = wanted.bytes().zip(found.bytes()).take_while(is_same).count();
-            let end = wanted
-                .bytes()
-                .rev()
-                .zip(found.bytes().rev())
-                .take_while(is_same)
-                .count();
-            if (start + end) * 2 < wanted.len().min(found.len()) && found != service.name() {
-                return None;
-            }
-            sum += start + end;
-        }
-        Some(sum)
-    };
-    let candidates = pods.iter().filter_map(|pod| Some((likeness(pod)?, *pod)));
-    let (_, pod) = candidates.max_by_key(|(likeness, _)| *likeness)?;
+/// Proposes the labels of the pod that a selector is probably meant for.
+fn correct_selector(service: &Value, pod: &Value) -> Text {
     let terms = terms(service, pod.at("metadata.labels"));
-    Some(
-        format!(
-            "If it is meant for pod {}, set its selector to {terms}.",
-            pod.name()
-        )
-        .into(),
+    format!(
+        "If it is meant for pod {}, set its selector to {terms}.",
+        pod.name()
     )
+    .into()
 }

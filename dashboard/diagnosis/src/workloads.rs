@@ -6,6 +6,7 @@ use skiff_objects::Conditions as _;
 use super::{Case, Report, Subject, Text, scope};
 use crate::{
     api::SERVICES,
+    cache::Lookup,
     object::{Object as _, Tone, is_asleep},
 };
 
@@ -107,10 +108,11 @@ fn hold_back_note(case: &Case, subject: &Subject) -> Option<Text> {
 
 fn target_sleeps(case: &Case, autoscaler: &Value) -> bool {
     let (kind, name) = scope::scale_target(autoscaler);
-    let sleeps = |target: &Value| target.name() == name && is_asleep(target);
-    kind.0 == "apps"
-        && !case
-            .evidence
-            .find(kind, autoscaler.namespace(), sleeps)
-            .is_empty()
+    if kind.0 != "apps" {
+        return false;
+    }
+    let targets = case
+        .evidence
+        .find(kind, autoscaler.namespace(), Lookup::Named(name));
+    targets.iter().any(|target| is_asleep(&target.object))
 }

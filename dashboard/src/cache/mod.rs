@@ -15,7 +15,7 @@ use std::{
 
 use parking_lot::Mutex;
 use serde_json::Value;
-pub use skiff_diagnosis::cache::{Collection, Representation, Snapshot};
+pub use skiff_diagnosis::cache::{Collection, LINGER, Lookup, Representation, Snapshot};
 use skiff_diagnosis::cache::{Feed, Feeds};
 
 use self::{index::Index, traffic::Traffic, usage::Usage};

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     api::AUTOSCALERS,
-    cache::Collection,
+    cache::{Collection, Lookup},
     format,
     object::{Object as _, Tone},
 };
@@ -77,10 +77,10 @@ fn replicas(autoscaler: &Value) -> String {
 
 /// Finds the autoscaler whose target has this kind and name.
 pub fn find<'a>(autoscalers: &'a Collection, namespace: &str, kind: &str, name: &str) -> Option<&'a Value> {
-    autoscalers.iter().find(|autoscaler| {
-        let target = autoscaler.at("spec.scaleTargetRef");
-        target["name"] == name && target["kind"] == kind && autoscaler.namespace() == namespace
-    })
+    let named = autoscalers.find(namespace, Lookup::Scaling(name));
+    named
+        .map(|autoscaler| &**autoscaler)
+        .find(|autoscaler| autoscaler.at("spec.scaleTargetRef.kind") == kind)
 }
 
 /// Finds the autoscaler of a pod's controller, or of the Deployment above that.

@@ -1,6 +1,6 @@
 //! Volume claims: their usage, copies and backups.
 
-use std::time::Duration;
+use std::{cell::RefCell, collections::HashMap, time::Duration};
 
 use jiff::Timestamp;
 use maud::{Html, html};
@@ -23,6 +23,38 @@ use crate::{
 };
 
 const USAGE_POLL: Duration = Duration::from_secs(10);
+
+/// The used bytes of claims by `namespace/name`, as one node reports them.
+type UsedBytes = HashMap<String, Option<f64>>;
+
+/// The reports of the nodes by name, each of which one rendering reads only once.
+#[derive(Default)]
+pub struct VolumeUsage(RefCell<HashMap<String, UsedBytes>>);
+
+fn used_bytes(cx: &Context, node: &str) -> UsedBytes {
+    let mut used = UsedBytes::new();
+    // A tenant can write any name into the status, so only a real node is asked.
+    if !cx.nodes().data.get("", node).is_some_and(|node| node.is_ready()) {
+        return used;
+    }
+    let stats = cx.document(
+        &format!("{}/proxy/stats/summary", NODES.object("", node)),
+        USAGE_POLL,
+    );
+    if stats.failure.is_some() {
+        return used;
+    }
+    for volume in stats
+        .data
+        .items("pods")
+        .iter()
+        .flat_map(|pod| pod.items("volume"))
+    {
+        let claim = [volume.text("pvcRef.namespace"), volume.text("pvcRef.name")].join("/");
+        used.entry(claim).or_insert(volume["usedBytes"].as_f64());
+    }
+    used
+}
 
 pub struct Claim<'a> {
     object: &'a Value,
@@ -64,24 +96,11 @@ impl<'a> Claim<'a> {
     /// Returns the used bytes as measured by the claim's node, which measures only while a pod uses the
     /// volume.
     fn used(&self, cx: &Context) -> Option<f64> {
-        // A tenant can write any name into the status, so only a real node is asked.
-        if !cx.nodes().data.get("", self.node())?.is_ready() {
-            return None;
-        }
-        let stats = cx.document(
-            &format!("{}/proxy/stats/summary", NODES.object("", self.node())),
-            USAGE_POLL,
-        );
-        if stats.failure.is_some() {
-            return None;
-        }
-        let mut volumes = stats
-            .data
-            .items("pods")
-            .iter()
-            .flat_map(|pod| pod.items("volume"));
-        let own = (self.object.namespace(), self.object.name());
-        volumes.find(|volume| (volume.text("pvcRef.namespace"), volume.text("pvcRef.name")) == own)?["usedBytes"].as_f64()
+        let mut reports = cx.volume_usage.0.borrow_mut();
+        let report = reports
+            .entry(self.node().into())
+            .or_insert_with_key(|node| used_bytes(cx, node));
+        *report.get(&self.object.key())?
     }
 
     fn usage(&self, cx: &Context) -> Html {

@@ -6,7 +6,7 @@ use maud::{Html, html};
 use serde_json::{Value, json};
 use skiff_diagnosis::Report;
 
-use super::{SLOW_POLL, kinds};
+use super::{SLOW_POLL, claim::VolumeUsage, kinds, open::NodeAddresses};
 use crate::{
     api::Resource,
     cache::{Cache, Collection, Representation, Snapshot, usage::Usage},
@@ -28,6 +28,8 @@ pub struct Context<'a> {
     pub is_loading: Cell<bool>,
     /// Whether the user may not list pods across namespaces.
     pub is_confined: bool,
+    pub node_addresses: NodeAddresses,
+    pub volume_usage: VolumeUsage,
 }
 
 impl<'a> Context<'a> {
@@ -40,6 +42,8 @@ impl<'a> Context<'a> {
             words: Query::from_words(route.get("q")),
             is_loading: Cell::new(false),
             is_confined: false,
+            node_addresses: NodeAddresses::default(),
+            volume_usage: VolumeUsage::default(),
         }
     }
 

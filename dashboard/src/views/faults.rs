@@ -18,10 +18,7 @@ pub struct Faults {
 
 impl Faults {
     pub fn read(cx: &Context) -> Self {
-        let report = cx.track_report(skiff_diagnosis::diagnose_watched_kinds(
-            &cx.cache.cluster,
-            cx.namespace,
-        ));
+        let report = cx.track_report(skiff_diagnosis::diagnose_traffic(&cx.cache.cluster, cx.namespace));
         let mut by_uid = HashMap::new();
         let mut by_service = HashMap::new();
         for problem in &report.problems {

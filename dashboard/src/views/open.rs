@@ -1,6 +1,9 @@
 //! Links that open an application, at the port on which it is really served.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    cell::OnceCell,
+    net::{IpAddr, SocketAddr},
+};
 
 use maud::{Html, html};
 use serde_json::Value;
@@ -15,6 +18,13 @@ use crate::{
 };
 
 const MAX_LINKS: usize = 8;
+
+/// The addresses at which the nodes serve, which one rendering searches for only once.
+#[derive(Default)]
+pub struct NodeAddresses {
+    node_port_host: OnceCell<Option<String>>,
+    ingress_ports: OnceCell<Vec<(&'static str, i64)>>,
+}
 
 /// Builds every link of this module. Tenants write the parts, so no part may spill into another.
 fn build(scheme: &str, host: &str, port: i64, path: &str) -> Option<Url> {
@@ -75,7 +85,11 @@ pub fn service_urls(cx: &Context, service: &Value) -> Vec<Url> {
             return build(scheme, host, port.int("port"), "");
         }
         let number = port["nodePort"].as_i64()?;
-        build(scheme, &node_port_host(cx)?, number, "")
+        let host = cx
+            .node_addresses
+            .node_port_host
+            .get_or_init(|| node_port_host(cx));
+        build(scheme, host.as_deref()?, number, "")
     };
     let ports = service
         .items("spec.ports")
@@ -107,6 +121,25 @@ fn node_port_host(cx: &Context) -> Option<String> {
     hosts.next().map(str::to_owned)
 }
 
+/// Returns the distinct schemes and ports of the nodes' Ingress listeners, in the order of the nodes.
+fn ingress_ports(cx: &Context) -> Vec<(&'static str, i64)> {
+    let mut found = Vec::new();
+    for node in cx.nodes().data.iter() {
+        let annotation = node.at("metadata.annotations")[LISTENERS].as_str();
+        let Some(listeners) = annotation.and_then(|text| text.parse::<Value>().ok()) else {
+            continue;
+        };
+        for scheme in ["http", "https"] {
+            if let Ok(address) = listeners.text(scheme).parse::<SocketAddr>()
+                && !found.contains(&(scheme, address.port().into()))
+            {
+                found.push((scheme, address.port().into()));
+            }
+        }
+    }
+    found
+}
+
 /// Returns the host name of a rule, or for a rule without one the address at which this machine reaches it.
 fn host(cx: &Context, name: &str, address: &str) -> String {
     match (name, cx.cache.forwarded) {
@@ -120,10 +153,9 @@ pub fn rule_url(cx: &Context, ingress: &Value, rule: &IngressRule) -> Option<Url
     let address = balancer_host(ingress)?;
     // A default backend serves only the hosts of its Ingress's rules, if there are any.
     let hosts = ingress.items("spec.rules").iter().map(|rule| rule.text("host"));
-    let host_of_default = hosts.min_by_key(|host| host.contains('*')).unwrap_or_default();
     let rule = &IngressRule {
         host: if rule.is_default() {
-            host_of_default
+            hosts.min_by_key(|host| host.contains('*')).unwrap_or_default()
         } else {
             rule.host
         },
@@ -143,22 +175,17 @@ pub fn rule_url(cx: &Context, ingress: &Value, rule: &IngressRule) -> Option<Url
     } else {
         ("http", ports.iter().min().unwrap_or(&80))
     };
-    let of_node = |node: &Value| {
-        let listeners: Value = node.at("metadata.annotations")[LISTENERS]
-            .as_str()?
-            .parse()
-            .ok()?;
-        Some(listeners.text(scheme).parse::<SocketAddr>().ok()?.port().into())
-            .filter(|port| ports.contains(port))
-    };
-    let port = cx
-        .nodes()
-        .data
+    let listeners = cx.node_addresses.ingress_ports.get_or_init(|| ingress_ports(cx));
+    let listener = listeners
         .iter()
-        .take_while(|_| !ports.is_empty())
-        .find_map(of_node);
+        .find(|(own, port)| *own == scheme && ports.contains(port));
     let host = host(cx, rule.host, address);
-    build(scheme, &host, port.unwrap_or(*guess), rule.path)
+    build(
+        scheme,
+        &host,
+        listener.map_or(*guess, |(_, port)| *port),
+        rule.path,
+    )
 }
 
 /// Returns the URL of an HTTPRoute's rule on the first Gateway that accepted it. HTTPS is preferred.

@@ -15,7 +15,7 @@ use crate::{
     api::{
         AUTOSCALERS, CRON_JOBS, DAEMON_SETS, DEPLOYMENTS, JOBS, POD_METRICS, PODS, Resource, STATEFUL_SETS,
     },
-    cache::Collection,
+    cache::{Collection, Lookup},
     format,
     object::{Object as _, Tone, is_asleep, printed, selects},
 };
@@ -191,23 +191,22 @@ impl<'a> Workload<'a> {
 
     /// Returns a test for the labels of this workload's pods. A CronJob has those of its Jobs.
     pub fn pod_filter(self, cx: &Context) -> impl Fn(&Value) -> bool + use<> {
-        let selectors: Vec<Value> = if self.kind == Kind::CronJob {
-            let jobs = cx.list_in(&JOBS, self.object.namespace(), "");
-            self.children(&jobs.data)
-                .map(|job| job.at("spec.selector").clone())
-                .collect()
-        } else {
-            vec![self.object.at("spec.selector").clone()]
-        };
-        move |labels| selectors.iter().any(|selector| selects(selector, labels))
+        let namespace = self.object.namespace().to_owned();
+        let uid = self.object.uid().to_owned();
+        let selector = self.object.at("spec.selector").clone();
+        let jobs = (self.kind == Kind::CronJob).then(|| cx.list_in(&JOBS, &namespace, "").data);
+        move |labels| match &jobs {
+            Some(jobs) => jobs
+                .find(&namespace, Lookup::Selecting(labels))
+                .any(|job| is_controlled_by(job, &uid)),
+            None => selects(&selector, labels),
+        }
     }
 
     pub fn children(self, objects: &Collection) -> impl Iterator<Item = &Value> {
-        objects.iter().filter(move |child| {
-            child
-                .controller()
-                .is_some_and(|owner| owner["uid"] == self.object.uid())
-        })
+        objects
+            .iter()
+            .filter(move |child| is_controlled_by(child, self.object.uid()))
     }
 
     pub fn facts(self, cx: &Context) -> Html {
@@ -253,6 +252,10 @@ impl<'a> Workload<'a> {
             (pod::volumes(cx, namespace, self.template(), self.object.items("spec.volumeClaimTemplates")))
         }
     }
+}
+
+fn is_controlled_by(object: &Value, uid: &str) -> bool {
+    object.controller().is_some_and(|owner| owner["uid"] == uid)
 }
 
 pub fn images(template: &Value) -> Html {

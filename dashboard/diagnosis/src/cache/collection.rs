@@ -6,7 +6,7 @@ use futures::{AsyncBufReadExt as _, StreamExt as _};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{Feed, RETRY_INTERVAL};
+use super::{Feed, Lookup, RETRY_INTERVAL, lookup::Indexes};
 use crate::{
     api::{Api, Failure, JSON, url},
     object::Object as _,
@@ -58,6 +58,7 @@ pub struct Collection {
     pub columns: Vec<Value>,
     /// The objects by `namespace/name`, which is the order of the server's lists.
     objects: BTreeMap<String, Arc<Value>>,
+    indexes: Indexes,
 }
 
 impl Collection {
@@ -67,7 +68,7 @@ impl Collection {
     }
 
     /// Iterates over one namespace, or over all for an empty one.
-    pub(crate) fn within(&self, namespace: &str) -> impl Iterator<Item = &Arc<Value>> {
+    pub(crate) fn within<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Arc<Value>> + use<'a> {
         let prefix = if namespace.is_empty() {
             String::new()
         } else {
@@ -83,12 +84,36 @@ impl Collection {
         self.objects.get(&format!("{namespace}/{name}"))
     }
 
+    /// Iterates over the matching objects of a namespace, in the order of [`Self::iter`]. Only for
+    /// [`Lookup::All`] does an empty namespace stand for all.
+    pub fn find<'a>(&'a self, namespace: &str, lookup: Lookup) -> impl Iterator<Item = &'a Arc<Value>> {
+        let candidates: Box<dyn Iterator<Item = &'a Arc<Value>> + 'a> = match lookup {
+            Lookup::Named(name) => Box::new(self.get(namespace, name).into_iter()),
+            _ => self
+                .indexes
+                .candidates(namespace, lookup, self.objects.values())
+                .unwrap_or_else(|| Box::new(self.within(namespace))),
+        };
+        candidates.filter(move |object| lookup.matches(object))
+    }
+
+    /// Whether [`Self::find`] finds an object.
+    pub(crate) fn has(&self, namespace: &str, lookup: Lookup) -> bool {
+        self.find(namespace, lookup).next().is_some()
+    }
+
     /// Adds or replaces an object, without its `managedFields`.
     fn insert(&mut self, mut object: Value) {
         if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
             metadata.remove("managedFields");
         }
         self.objects.insert(object.key(), Arc::new(object));
+        self.indexes = Indexes::default();
+    }
+
+    fn remove(&mut self, object: &Value) {
+        self.objects.remove(&object.key());
+        self.indexes = Indexes::default();
     }
 
     /// Whether a cell of this table has a duration that ends in seconds, such as `5m3s` or `2 (9s ago)`.
@@ -233,9 +258,7 @@ impl Source {
                 object.text("metadata.resourceVersion").clone_into(version);
                 match event.text("type") {
                     "ADDED" | "MODIFIED" => feed.update(|data| data.insert(object)),
-                    "DELETED" => feed.update(|data| {
-                        data.objects.remove(&object.key());
-                    }),
+                    "DELETED" => feed.update(|data| data.remove(&object)),
                     "BOOKMARK" => {}
                     _ => return None,
                 }
@@ -254,5 +277,69 @@ async fn outdated(feed: &Feed<Collection>, list_time: Duration) {
         if listed.elapsed() >= SLOW_TABLE_INTERVAL || feed.peek().shows_seconds() {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn names(collection: &Collection, lookup: Lookup) -> Vec<String> {
+        Vec::from_iter(collection.find("n", lookup).map(|object| object.name().into()))
+    }
+
+    #[test]
+    fn an_index_finds_what_a_scan_finds_in_the_same_order() {
+        let labels = [
+            json!(null),
+            json!({"a": "2"}),
+            json!({"a": "1"}),
+            json!({"a": "1", "b": ""}),
+            json!({"b": "1"}),
+        ];
+        let expression = |operator, values: &[&str]| json!({"matchExpressions": [{"key": "a", "operator": operator, "values": values}]});
+        let mut selectors = vec![
+            json!(null),
+            expression("In", &["1", "2", "1"]),
+            expression("In", &[]),
+            expression("NotIn", &["1"]),
+            expression("Exists", &[]),
+            expression("DoesNotExist", &[]),
+        ];
+        selectors.extend(labels.iter().map(|labels| json!({"matchLabels": labels})));
+        let services = labels.clone().map(|labels| json!({"spec": {"selector": labels}}));
+        let mut collection = Collection::default();
+        for namespace in ["m", "n", "n-2"] {
+            for (name, (selector, labels)) in selectors.iter().zip(labels.iter().cycle()).enumerate() {
+                let metadata = json!({"namespace": namespace, "name": name.to_string(), "labels": labels});
+                let spec = json!({"selector": selector, "template": {"metadata": metadata}});
+                collection.insert(json!({"metadata": metadata, "spec": spec}));
+            }
+        }
+        let lookups = (selectors.iter().map(Lookup::SelectedBy))
+            .chain(labels.iter().map(Lookup::Selecting))
+            .chain(services.iter().map(Lookup::PodsBehind))
+            .chain(services.iter().map(Lookup::WorkloadsBehind));
+        for (number, lookup) in lookups.enumerate() {
+            let scanned = collection.within("n").filter(|object| lookup.matches(object));
+            let expected = Vec::from_iter(scanned.map(|object| object.name()));
+            assert_eq!(names(&collection, lookup), expected, "lookup {number}");
+        }
+    }
+
+    #[test]
+    fn an_index_follows_the_changes_of_its_collection() {
+        let pod = |name, app| json!({"metadata": {"namespace": "n", "name": name, "labels": {"app": app}}});
+        let lookup = Lookup::Labelled("app", "web");
+        let mut collection = Collection::default();
+        collection.insert(pod("a", "web"));
+        collection.insert(pod("b", "db"));
+        assert_eq!(names(&collection, lookup), ["a"]);
+        collection.insert(pod("b", "web"));
+        assert_eq!(names(&collection, lookup), ["a", "b"]);
+        collection.remove(&pod("a", "web"));
+        assert_eq!(names(&collection, lookup), ["b"]);
     }
 }

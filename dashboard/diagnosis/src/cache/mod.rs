@@ -3,6 +3,7 @@
 
 mod collection;
 mod kinds;
+mod lookup;
 mod survey;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
@@ -15,6 +16,7 @@ use tokio::{sync::watch, time::Instant};
 pub use self::{
     collection::{Collection, Representation},
     kinds::{Kind, Kinds},
+    lookup::Lookup,
     survey::{Survey, SurveyPlan},
 };
 use crate::{
@@ -22,7 +24,8 @@ use crate::{
     api::{Api, Failure, NODES},
 };
 
-const LINGER: Duration = Duration::from_secs(20);
+/// How long a feed keeps running after it was last read.
+pub const LINGER: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 const DISCOVERY_POLL: Duration = Duration::from_secs(30);
 const EXCERPT_TIMEOUT: Duration = Duration::from_secs(5);

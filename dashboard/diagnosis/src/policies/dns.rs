@@ -1,16 +1,20 @@
 //! Finds the policies that keep a pod from querying cluster DNS.
 
-use std::{collections::HashSet, net::IpAddr};
+use std::{
+    collections::{HashMap, HashSet},
+    net::IpAddr,
+};
 
 use serde_json::{Value, json};
 use skiff_objects::PodFacts as _;
 use skiff_protocol::names::cluster_dns::{self, LABEL, PORT, PORTS};
 use skiff_resources::network_policy::{End, Scope, allows_dns};
 
-use super::{POLICY, add_rule, bare_namespace, has_peer, isolates, isolating, names, objects, peer};
+use super::{POLICY, add_rule, bare_namespace, has_peer, isolating, names, objects, peer, restricts};
 use crate::{
     Case, Report, Subject, Text,
     api::PODS,
+    cache::Lookup,
     group_of,
     object::Object as _,
     scope::{NAMESPACE, SERVICE},
@@ -23,12 +27,18 @@ pub fn check(case: &Case, report: &mut Report) {
         return;
     }
     let (key, value) = LABEL;
-    let resolver = json!({"metadata": {"labels": {key: value}}});
-    let of_resolver = case
-        .evidence
-        .find_if_permitted(POLICY, cluster_dns::NAMESPACE, |policy| {
-            isolates(policy, &resolver, "Ingress")
-        });
+    let labels = json!({key: value});
+    let mut of_resolver =
+        case.evidence
+            .find_if_permitted(POLICY, cluster_dns::NAMESPACE, Lookup::Selecting(&labels));
+    of_resolver.retain(|policy| restricts(policy, "Ingress"));
+    let mut first_problems = HashMap::new();
+    for (index, problem) in report.problems.iter().enumerate() {
+        if problem.subject.resource == PODS {
+            let group = group_of(&problem.subject.object);
+            first_problems.entry(group.to_owned()).or_insert(index);
+        }
+    }
     let mut groups = HashSet::new();
     let mut noted = HashSet::new();
     for subject in case.subjects_of(&PODS) {
@@ -43,12 +53,9 @@ pub fn check(case: &Case, report: &mut Report) {
         let Some((policies, remedy)) = obstacle(case, pod, &of_resolver) else {
             continue;
         };
-        let mut problems = report.problems.iter_mut();
-        let is_of_group =
-            |other: &Subject| other.resource == PODS && group_of(&other.object) == group_of(pod);
-        if let Some(problem) = problems.find(|problem| is_of_group(&problem.subject)) {
+        if let Some(&index) = first_problems.get(group_of(pod)) {
             let why = format!("{policies} keeps it from cluster DNS. ");
-            problem.related.push(Text::from(why) + remedy);
+            report.problems[index].related.push(Text::from(why) + remedy);
         } else if noted.insert(remedy.to_string()) {
             let why = format!("{policies} keeps {} from cluster DNS. ", subject.title(0));
             report.note(Text::from(why) + remedy);

@@ -15,8 +15,9 @@ use skiff_protocol::ingress::identity::NAMESPACE_NAME;
 use super::{Case, Report, Subject, Text, scope::NAMESPACE};
 use crate::{
     api::{PODS, SERVICES},
+    cache::Lookup,
     format,
-    object::{Object as _, Tone, plain, selects, service_selects},
+    object::{Object as _, Tone, plain},
 };
 
 const POLICY: (&str, &str) = ("networking.k8s.io", "NetworkPolicy");
@@ -54,15 +55,25 @@ pub fn egress_limit(case: &Case, pod: &Value) -> Option<Text> {
 
 /// Returns the policies that restrict one direction of the traffic of a pod, or of a template's pods.
 fn isolating(case: &Case, namespace: &str, pod: &Value, direction: &str) -> Vec<Subject> {
-    case.evidence
-        .find(POLICY, namespace, |policy| isolates(policy, pod, direction))
+    let mut policies = case
+        .evidence
+        .find(POLICY, namespace, Lookup::Selecting(pod.at("metadata.labels")));
+    policies.retain(|policy| !pod.uses_host_network() && restricts(policy, direction));
+    policies
 }
 
-fn isolates(policy: &Value, pod: &Value, direction: &str) -> bool {
-    let mut directions = policy.items("spec.policyTypes").iter();
-    !pod.uses_host_network()
-        && directions.any(|kind| kind == direction)
-        && selects(policy.at("spec.podSelector"), pod.at("metadata.labels"))
+fn restricts(policy: &Subject, direction: &str) -> bool {
+    policy
+        .object
+        .items("spec.policyTypes")
+        .iter()
+        .any(|kind| kind == direction)
+}
+
+fn has_policies(case: &Case, namespace: &str) -> bool {
+    case.evidence
+        .list_kind(POLICY, namespace)
+        .has(namespace, Lookup::All)
 }
 
 /// Whether a peer in any rule of these policies has this field. Only then are the objects read that such
@@ -118,13 +129,13 @@ fn names(policies: &[Subject]) -> String {
 fn ingress(case: &Case, subject: &Subject, report: &mut Report) {
     let service = &*subject.object;
     let namespace = subject.object.namespace();
-    if case.evidence.find(POLICY, namespace, |_| true).is_empty() {
+    if !has_policies(case, namespace) {
         return;
     }
     let pods = case.evidence.list(&PODS, namespace).unwrap_or_default();
     let Some(pod) = pods
-        .within(namespace)
-        .find(|pod| pod.is_ready() && service_selects(service, pod))
+        .find(namespace, Lookup::PodsBehind(service))
+        .find(|pod| pod.is_ready())
     else {
         return;
     };
@@ -140,13 +151,11 @@ fn ingress(case: &Case, subject: &Subject, report: &mut Report) {
     };
     let rules = Vec::from_iter(rules.filter(is_served));
     let exists = |peer: &Value| match (peer.get("namespaceSelector"), peer.get("podSelector")) {
-        (Some(selector), _) => {
-            let matches = |other: &Value| selects(selector, other.at("metadata.labels"));
-            !case.evidence.find(NAMESPACE, "", matches).is_empty()
-        }
-        (None, Some(selector)) => pods
-            .within(namespace)
-            .any(|other| selects(selector, other.at("metadata.labels"))),
+        (Some(selector), _) => case
+            .evidence
+            .list_kind(NAMESPACE, "")
+            .has("", Lookup::SelectedBy(selector)),
+        (None, Some(selector)) => pods.has(namespace, Lookup::SelectedBy(selector)),
         (None, None) => true,
     };
     if policies.is_empty() || service.items("spec.ports").is_empty() {

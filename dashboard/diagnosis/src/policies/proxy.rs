@@ -11,7 +11,7 @@ use skiff_objects::PodFacts as _;
 use skiff_protocol::{
     gateway,
     ingress::{
-        identity::{AUTH_URL, CONTROLLER, StandIn},
+        identity::{AUTH_URL, CONTROLLER, STAND_INS, StandIn},
         nginx,
     },
     names::cluster_dns::service_of,
@@ -21,12 +21,13 @@ use skiff_resources::{
     network_policy::{End, ProxyFacts, Scope, port_number},
 };
 
-use super::{POLICY, add_rule, bare_namespace, has_peer, isolating, names, objects, peer};
+use super::{add_rule, bare_namespace, has_peer, has_policies, isolating, names, objects, peer};
 use crate::{
     Case, Report, Subject, Text,
     api::{INGRESS_CLASSES, INGRESSES, PODS, SERVICES},
+    cache::Lookup,
     group_of,
-    object::{Object as _, Tone, ingress_rules, is_service_reference, namespace_of, service_selects},
+    object::{Object as _, Tone, ingress_rules, is_service_reference, namespace_of},
     routes,
     scope::{self, MAX_NAMESPACES, NAMESPACE, SERVICE},
 };
@@ -116,7 +117,7 @@ fn check_auth_service(
 ) {
     let found = case
         .evidence
-        .find_if_permitted(SERVICE, namespace, |service| service.name() == name);
+        .find_if_permitted(SERVICE, namespace, Lookup::Named(name));
     let Some(service) = found
         .first()
         .filter(|service| is_checked(case, ingress, &service.object))
@@ -136,11 +137,7 @@ fn check_auth_service(
 
 /// Whether the Service's namespace has policies, and skiff's proxy serves the route.
 fn is_checked(case: &Case, route: &Subject, service: &Value) -> bool {
-    if case
-        .evidence
-        .find(POLICY, service.namespace(), |_| true)
-        .is_empty()
-    {
+    if !has_policies(case, service.namespace()) {
         return false;
     }
     if route.resource == INGRESSES {
@@ -165,8 +162,8 @@ fn samples(case: &Case, service: &Value) -> Vec<Arc<Value>> {
     let pods = case.evidence.list(&PODS, service.namespace()).unwrap_or_default();
     let mut groups = HashSet::new();
     let selected = pods
-        .within(service.namespace())
-        .filter(|pod| service_selects(service, pod) && groups.insert(group_of(pod).to_owned()));
+        .find(service.namespace(), Lookup::PodsBehind(service))
+        .filter(|pod| groups.insert(group_of(pod).to_owned()));
     let selected = Vec::from_iter(selected.cloned());
     if !selected.is_empty() {
         return selected;
@@ -191,7 +188,12 @@ fn obstacle(case: &Case, service: &Value, port: &Value, sender: &StandIn) -> Opt
             .collect();
         let number = port_number(&port["targetPort"], &named_ports)?;
         let namespaces = if has_peer(&policies, "namespaceSelector") {
-            objects(&case.evidence.find(NAMESPACE, "", |_| true))
+            let all = case.evidence.list_kind(NAMESPACE, "");
+            Vec::from_iter(
+                STAND_INS
+                    .iter()
+                    .filter_map(|pod| all.get("", pod.namespace).cloned()),
+            )
         } else {
             Vec::new()
         };
