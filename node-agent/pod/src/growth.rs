@@ -8,6 +8,7 @@ use serde_json::json;
 use skiff_growth::{Meter, Objects, Scenario, sample};
 use skiff_objects::PodFacts as _;
 use skiff_pod_spec::{Capacity, downward::Facts, huge_pages, placement, resources};
+use skiff_traffic::ServiceLinks;
 use skiff_volume::{Access, Bind, Mounted, Propagation};
 
 use crate::{
@@ -84,13 +85,13 @@ fn configure_containers(objects: &Objects, meter: &mut Meter) {
     let config_maps = BTreeMap::from([("shared".to_owned(), Arc::new(objects.one("ConfigMap")))]);
     let secrets = BTreeMap::from([("shared".to_owned(), Arc::new(objects.one("Secret")))]);
     let facts = Facts::new("node", Vec::new(), Vec::new(), &Capacity::default());
+    let links = ServiceLinks::default();
     let pod_budget = env::PodBudget::default();
     for container in pod.init_and_main_containers() {
         let process = pod_budget.spend(&container.name, |budget| {
             let input = env::Input {
                 pod: &pod,
                 container,
-                services: &BTreeMap::new(),
                 config_maps: &config_maps,
                 secrets: &secrets,
                 facts: &facts,
@@ -98,16 +99,15 @@ fn configure_containers(objects: &Objects, meter: &mut Meter) {
                 budget,
             };
             meter.measure("references", || env::references(container));
-            let given = meter.measure("environment", || env::environment(&input))?;
+            let given = meter.measure("environment", || env::environment(&input, &links))?;
             let args = meter.measure("arguments", || {
                 env::arguments(container, &[], &[], &given, budget)
             })?;
-            Ok((args, meter.measure("merge", || env::merged(&[], &given))))
+            meter.measure("merge", || given.for_process(&[], &[]));
+            Ok(args)
         });
         match process {
-            Ok((args, env)) => {
-                drop(meter.measure("configuration", || configuration(&pod, container, args, env)))
-            }
+            Ok(args) => drop(meter.measure("configuration", || configuration(&pod, container, args))),
             Err(limit @ (env::Error::TooLarge | env::Error::PodTooLarge | env::Error::TooManyLinks)) => {
                 meter.stop_at_limit(limit)
             }
@@ -116,7 +116,7 @@ fn configure_containers(objects: &Objects, meter: &mut Meter) {
     }
 }
 
-fn configuration(pod: &Pod, container: &Container, args: Vec<String>, env: Vec<String>) -> serde_json::Value {
+fn configuration(pod: &Pod, container: &Container, args: Vec<String>) -> serde_json::Value {
     let security = pod.spec.as_ref().and_then(|spec| spec.security_context.clone());
     let run_as = run_as(&security.unwrap_or_default(), &Default::default());
     let mounts = container.volume_mounts.iter().flatten();
@@ -132,7 +132,6 @@ fn configuration(pod: &Pod, container: &Container, args: Vec<String>, env: Vec<S
         pod,
         container,
         args,
-        env,
         cwd: "/".into(),
         user: user::resolve(&run_as, "", "", "").unwrap(),
         binds: binds.collect(),

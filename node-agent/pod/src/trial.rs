@@ -35,7 +35,6 @@ pub fn create_container(dir: &Path, rootless: bool, single_id: bool) -> io::Resu
         pod: &Pod::default(),
         container: &Container::default(),
         args: vec![format!("/{NAME}")],
-        env: Vec::new(),
         cwd: "/".into(),
         user: User::default(),
         binds: Vec::new(),

@@ -76,6 +76,7 @@ pub use self::{
     pod_network::destroy_network,
     ports::{RegistryServices, own::release_inherited},
     resolv_conf::{ResolvConf, ResolvConfError},
+    services::ServiceLinks,
     services::{client_ranges, owner_of},
     status::NetworkStatus,
 };
@@ -341,7 +342,7 @@ impl Traffic {
     }
 
     /// Returns the service link variables of a pod. Waits for the first list of Services.
-    pub async fn service_links(&self, pod: &Pod) -> BTreeMap<String, String> {
+    pub async fn service_links(&self, pod: &Pod) -> ServiceLinks {
         services::links(&self.context, &self.services, pod).await
     }
 

@@ -18,7 +18,7 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 ///
 /// # Errors
 /// `NotFound` and `PermissionDenied` with runc's text: `exec: "foo": executable file not found in $PATH`.
-pub(super) fn executable(name: &str, env: &[String], cwd: &Path) -> io::Result<PathBuf> {
+pub(super) fn executable(name: &str, env: &[impl AsRef<str>], cwd: &Path) -> io::Result<PathBuf> {
     let refuse = |kind: io::ErrorKind, why: &str| io::Error::new(kind, format!("exec: {name:?}: {why}"));
     let not_found = || refuse(io::ErrorKind::NotFound, "executable file not found in $PATH");
     if name.is_empty() {
@@ -36,7 +36,7 @@ pub(super) fn executable(name: &str, env: &[String], cwd: &Path) -> io::Result<P
     let path = env
         .iter()
         .rev()
-        .find_map(|e| e.strip_prefix("PATH="))
+        .find_map(|e| e.as_ref().strip_prefix("PATH="))
         .unwrap_or(DEFAULT_PATH);
     let mut denied = false;
     for dir in path.split(':') {

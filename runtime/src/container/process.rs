@@ -2,6 +2,7 @@
 //! to the exec.
 
 use std::{
+    borrow::Cow,
     collections::HashSet,
     ffi::CString,
     fs, io,
@@ -234,7 +235,10 @@ pub(super) fn prepare(
     Ok(Program {
         path: lookup::c_string(&path)?,
         args: args.iter().map(lookup::c_string).collect::<io::Result<_>>()?,
-        env: env.iter().map(lookup::c_string).collect::<io::Result<_>>()?,
+        env: env
+            .iter()
+            .map(|variable| lookup::c_string(&**variable))
+            .collect::<io::Result<_>>()?,
         seccomp: setting.seccomp.cloned(),
     })
 }
@@ -251,21 +255,21 @@ fn check_directory() -> io::Result<()> {
 }
 
 /// Deduplicates variables, keeping the last value, and makes sure that `HOME` is set.
-fn environment(asked: &[String], uid: u32) -> Vec<String> {
+fn environment(asked: &[String], uid: u32) -> Vec<Cow<'_, str>> {
     fn name(variable: &str) -> &str {
         variable.split_once('=').map_or(variable, |(name, _)| name)
     }
-    let mut seen = HashSet::new();
-    let mut env: Vec<String> = asked
+    let mut seen = HashSet::with_capacity(asked.len());
+    let mut env: Vec<Cow<'_, str>> = asked
         .iter()
         .rev()
         .filter(|variable| seen.insert(name(variable)))
         .filter(|variable| *variable != "HOME=")
-        .cloned()
+        .map(Cow::from)
         .collect();
     env.reverse();
     if !env.iter().any(|variable| name(variable) == "HOME") {
-        env.push(format!("HOME={}", home(uid)));
+        env.push(format!("HOME={}", home(uid)).into());
     }
     env
 }

@@ -14,7 +14,7 @@ use rustix::{
 
 use super::{
     Container, ContainerState, Event, Exec, Redirect, Streams,
-    protocol::{self, Hello, Reply, Request, SOCKET, STATE, StreamKinds},
+    protocol::{self, Hello, Reply, SOCKET, STATE, StreamKinds},
     saved::{self, StateFile},
 };
 use crate::{
@@ -22,6 +22,8 @@ use crate::{
     error::Context,
     wire,
 };
+
+type Request<'a> = protocol::Request<&'a Container, &'a Exec>;
 
 /// The agent's handle on a pod's supervisor. Calls block for milliseconds at most (create and start for as
 /// long as the kernel takes) and may be made from any thread.
@@ -109,7 +111,7 @@ impl Pod {
         })
     }
 
-    fn ask(&self, request: &Request) -> io::Result<(Reply, Vec<OwnedFd>)> {
+    fn ask(&self, request: &Request<'_>) -> io::Result<(Reply, Vec<OwnedFd>)> {
         let required = request.required_version();
         if required > self.protocol {
             let text = format!(
@@ -122,14 +124,14 @@ impl Pod {
         ask(&*socket, request)
     }
 
-    fn done(&self, request: &Request) -> io::Result<()> {
+    fn done(&self, request: &Request<'_>) -> io::Result<()> {
         match self.ask(request)?.0 {
             Reply::Done => Ok(()),
             _ => Err(unexpected_reply()),
         }
     }
 
-    fn state(&self, request: &Request) -> io::Result<ContainerState> {
+    fn state(&self, request: &Request<'_>) -> io::Result<ContainerState> {
         match self.ask(request)?.0 {
             Reply::State(state) => Ok(state),
             _ => Err(unexpected_reply()),
@@ -162,7 +164,7 @@ impl Pod {
     /// `exec: …: permission denied` refer to the container's program; `AlreadyExists` to its id. After an
     /// error nothing is left of the container.
     pub fn create(&self, container: &Container) -> io::Result<ContainerState> {
-        self.state(&Request::Create(Box::new(container.clone())))
+        self.state(&Request::Create(container))
     }
 
     /// Starts a created container.
@@ -175,7 +177,7 @@ impl Pod {
     /// # Errors
     /// As [`Pod::create`] and [`Pod::start`]. Nothing is left of the container then.
     pub fn run(&self, container: &Container) -> io::Result<ContainerState> {
-        self.state(&Request::Run(Box::new(container.clone())))
+        self.state(&Request::Run(container))
     }
 
     /// Sends a signal to the first process of a container, or to all its processes.
@@ -220,7 +222,7 @@ impl Pod {
     /// as [`Event::ExecExited`] with that id. Without a terminal all three streams are present: drop stdin to
     /// close it.
     pub fn exec(&self, exec: &Exec) -> io::Result<(u64, u32, Streams)> {
-        match self.ask(&Request::Exec(Box::new(exec.clone())))? {
+        match self.ask(&Request::Exec(exec))? {
             (Reply::Exec { exec, pid, streams }, fds) => Ok((exec, pid, assign(streams, fds)?)),
             _ => Err(unexpected_reply()),
         }
@@ -292,7 +294,7 @@ fn gone(e: &io::Error) -> bool {
     )
 }
 
-fn ask(socket: impl AsFd, request: &Request) -> io::Result<(Reply, Vec<OwnedFd>)> {
+fn ask(socket: impl AsFd, request: &Request<'_>) -> io::Result<(Reply, Vec<OwnedFd>)> {
     wire::send(&socket, request, &[])?;
     match wire::receive::<Reply>(&socket)? {
         (Reply::Failed(failure), _) => Err(failure.into()),

@@ -10,7 +10,7 @@
 //!    does not compile until it is listed there.
 //! 3. Omit the field when it is unused (`skip_serializing_if`), which the golden files of version 1 enforce.
 
-use std::{io, path::Path};
+use std::{io, ops::Deref, path::Path};
 
 use serde::{Deserialize, Serialize};
 
@@ -49,16 +49,17 @@ pub(super) fn accept(version: u32, source: &Path) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::Unsupported, text))
 }
 
+/// A request to a supervisor. The sender borrows the container and the exec, whose environments may be large.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) enum Request {
+pub(crate) enum Request<C = Box<Container>, E = Box<Exec>> {
     Hello,
     /// From now on this connection carries events only.
     Subscribe,
-    Create(Box<Container>),
+    Create(C),
     Start(String),
     /// Create and start in one.
-    Run(Box<Container>),
+    Run(C),
     Kill {
         id: String,
         signal: i32,
@@ -71,7 +72,7 @@ pub(crate) enum Request {
     },
     UpdatePod(serde_json::Value),
     List,
-    Exec(Box<Exec>),
+    Exec(E),
     KillExec {
         exec: u64,
         signal: i32,
@@ -86,7 +87,7 @@ pub(crate) enum Request {
     Stop,
 }
 
-impl Request {
+impl<C: Deref<Target = Container>, E: Deref<Target = Exec>> Request<C, E> {
     /// The oldest protocol version whose supervisors honour all of this request.
     ///
     /// The patterns name every field on purpose: do not shorten them with `..`.

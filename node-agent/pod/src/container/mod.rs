@@ -167,19 +167,19 @@ async fn prepare(
             .object_cache
             .budget
             .spend(&request.container.name, |budget| {
-                let mut given = env::environment(&env::Input {
+                let input = env::Input {
                     pod: &request.pod,
                     container: &request.container,
-                    services: &links,
                     config_maps: &config_maps,
                     secrets: &secrets,
                     facts: &facts,
                     volumes: &request.mounted,
                     budget,
-                })?;
+                };
+                let mut given = env::environment(&input, &links)?;
                 for (name, value) in &edits.plugin_env {
-                    if given.iter().all(|(own, _)| own != name) {
-                        given.push((name.clone(), value.clone()));
+                    if given.get(name).is_none() {
+                        given.set(name, value.clone());
                     }
                 }
                 let args = env::arguments(
@@ -234,7 +234,7 @@ fn build(
     context: &Context,
     request: &StartRequest,
     process: &skiff_image::ImageProcess,
-    given: &[(String, String)],
+    given: &env::Variables<'_>,
     args: Vec<String>,
     pid_of: Option<u32>,
     mut edits: Edits,
@@ -253,15 +253,23 @@ fn build(
     let mut run_as = run_as(&pod_security, &security);
     run_as.groups.extend(request.mounted.groups().map(i64::from));
     let user = resolve_user(context, request, &run_as, &process.user)?;
-    let mut environment = env::merged(&process.env, given);
-    add_default_variables(&mut environment, context, request, &user);
+    let hostname = context.hostname(pod);
+    let mut defaults = vec![
+        ("HOSTNAME", &*hostname),
+        ("HOME", user.home.as_deref().unwrap_or("/")),
+    ];
+    if container.tty == Some(true) {
+        defaults.push(("TERM", "xterm"));
+    }
+    let environment = given.for_process(&process.env, &defaults);
 
     let instance = dirs.instance(&container.name, request.attempt);
     fs::create_dir_all(&instance).map_err(CreateError::file(&instance))?;
     let rootfs = rootfs::create(context, container, &request.source, &instance)?;
-    let binds = volume::binds(&request.mounted, container, given);
+    let of_sub_paths = given.for_sub_paths(container);
+    let binds = volume::binds(&request.mounted, container, &of_sub_paths);
     // A folder that is closed to the node is also the reason why a sub-path cannot be created in it.
-    warn_of_host_files(context, request, &user, given);
+    warn_of_host_files(context, request, &user, &of_sub_paths);
     let mut binds = binds?;
     let host_groups = if context.config.rootless {
         HostGroups::inspect(pod, container, &user, &binds)
@@ -305,7 +313,6 @@ fn build(
         pod,
         container,
         args,
-        env: environment,
         cwd,
         user,
         binds,
@@ -327,6 +334,7 @@ fn build(
         filter: &filter,
         root: &root,
     });
+    value["process"]["env"] = environment.into();
     if let Some(profile) = apparmor_profile {
         value["process"]["apparmorProfile"] = profile.into();
     }
@@ -392,26 +400,6 @@ fn resolve_user(
         std::iter::once(user.gid).chain(user.groups.iter().copied()),
     )?;
     Ok(user)
-}
-
-/// Adds `HOSTNAME`, `TERM` and `HOME` where neither the image nor the pod sets them.
-fn add_default_variables(
-    environment: &mut Vec<String>,
-    context: &Context,
-    request: &StartRequest,
-    user: &user::User,
-) {
-    let mut add = |name: &str, value: &str| {
-        let has_name = |variable: &String| variable.split('=').next() == Some(name);
-        if !environment.iter().any(has_name) {
-            environment.push(format!("{name}={value}"));
-        }
-    };
-    add("HOSTNAME", &context.hostname(&request.pod));
-    if request.container.tty == Some(true) {
-        add("TERM", "xterm");
-    }
-    add("HOME", user.home.as_deref().unwrap_or("/"));
 }
 
 /// Adds the binds of the `/etc` files, of the host's message queues, and of the termination log, which is

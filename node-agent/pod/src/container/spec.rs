@@ -72,8 +72,6 @@ pub(crate) struct Input<'a> {
     pub container: &'a Container,
     /// argv.
     pub args: Vec<String>,
-    /// `KEY=VALUE` each.
-    pub env: Vec<String>,
     /// Working directory.
     pub cwd: String,
     pub user: User,
@@ -104,7 +102,8 @@ pub(crate) struct Input<'a> {
     pub root: &'a Path,
 }
 
-/// Returns the OCI configuration.
+/// Returns the OCI configuration without `process.env`, which may be large: `json!` copies its arguments at
+/// every level.
 pub(crate) fn spec(input: &Input<'_>) -> Value {
     let security = input.container.security_context.clone().unwrap_or_default();
     let privileged = security.privileged.unwrap_or(false);
@@ -175,7 +174,6 @@ fn process(input: &Input<'_>, security: &SecurityContext) -> Value {
             "additionalGids": input.user.groups,
         },
         "args": input.args,
-        "env": input.env,
         "cwd": input.cwd,
         "capabilities": {
             "bounding": capabilities,
@@ -378,7 +376,6 @@ mod tests {
             pod: &pod,
             container: &container,
             args: vec!["a".into()],
-            env: vec![],
             cwd: "/".into(),
             user: User::default(),
             binds: targets.iter().map(bind).collect(),

@@ -3,6 +3,7 @@
 
 mod budget;
 mod file;
+mod variables;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -12,12 +13,16 @@ use std::{
 use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvVar, Pod, Secret};
 use skiff_pod_spec::{
     downward,
-    expand::{MAX_BYTES, expand},
+    expand::{MAX_BYTES, expand, link_bytes},
 };
 use skiff_protocol::messages::StartFailure;
+use skiff_traffic::ServiceLinks;
 use skiff_volume::{BindError, Mounted};
 
-pub(crate) use self::budget::{Budget, PodBudget};
+pub(crate) use self::{
+    budget::{Budget, PodBudget},
+    variables::Variables,
+};
 
 /// The bytes that a variable counts besides its name and value, for the memory that holds it.
 const VARIABLE_OVERHEAD: usize = 128;
@@ -61,8 +66,6 @@ pub(crate) enum Error {
 pub(crate) struct Input<'a> {
     pub pod: &'a Pod,
     pub container: &'a Container,
-    /// Service links.
-    pub services: &'a BTreeMap<String, String>,
     /// The referenced ConfigMaps that exist, by name.
     pub config_maps: &'a BTreeMap<String, Arc<ConfigMap>>,
     /// The referenced Secrets that exist, by name.
@@ -98,39 +101,14 @@ pub(crate) fn references(container: &Container) -> (Vec<String>, Vec<String>) {
     (maps, secrets)
 }
 
-/// Ordered variables: a later value replaces an earlier one in its place.
-#[derive(Debug, Default)]
-struct Variables {
-    list: Vec<(String, String)>,
-    /// The position of each name in the list.
-    positions: HashMap<String, usize>,
-}
-
-impl Variables {
-    fn set(&mut self, name: &str, value: String) {
-        match self.positions.get(name) {
-            Some(at) => self.list[*at].1 = value,
-            None => {
-                self.positions.insert(name.to_owned(), self.list.len());
-                self.list.push((name.to_owned(), value));
-            }
-        }
-    }
-
-    fn get(&self, name: &str) -> Option<&str> {
-        self.positions.get(name).map(|at| self.list[*at].1.as_str())
-    }
-}
-
-/// Returns the variables that the pod defines, in order. `$(NAME)` in the command line expands to these.
+/// Returns the variables that the pod defines, together with its service links.
 ///
 /// # Errors
 /// Fails if, for example, a ConfigMap, Secret or key is missing. The container then waits with
 /// `CreateContainerConfigError`.
-pub(crate) fn environment(input: &Input<'_>) -> Result<Vec<(String, String)>, Error> {
-    // Only the pod's variables take part in expansion, not the image's.
-    let mut given = Variables::default();
-    let add = |given: &mut Variables, name: &str, value: String| {
+pub(crate) fn environment<'a>(input: &Input<'_>, links: &'a ServiceLinks) -> Result<Variables<'a>, Error> {
+    let mut given = Variables::new(links);
+    let add = |given: &mut Variables<'_>, name: &str, value: String| {
         input.budget.take(VARIABLE_OVERHEAD + name.len() + value.len())?;
         given.set(name, value);
         Ok::<_, Error>(())
@@ -167,49 +145,16 @@ pub(crate) fn environment(input: &Input<'_>) -> Result<Vec<(String, String)>, Er
             add(&mut given, &variable.name, value)?;
         }
     }
-    for (name, value) in input.services {
-        if given.get(name).is_none() {
-            let bytes = skiff_pod_spec::expand::link_bytes(name, value);
-            input.budget.take(bytes).map_err(|_| Error::TooManyLinks)?;
-            given.set(name, value.clone());
-        }
-    }
-    Ok(given.list)
+    let bytes = given.links().map(|(name, value)| link_bytes(name, value));
+    input.budget.take(bytes.sum()).map_err(|_| Error::TooManyLinks)?;
+    Ok(given)
 }
 
-/// Returns the environment of the process: the image's variables, overridden by the pod's.
-pub(crate) fn merged(image: &[String], given: &[(String, String)]) -> Vec<String> {
-    let mut all = Variables::default();
-    for variable in image {
-        if let Some((name, value)) = variable.split_once('=') {
-            all.set(name, value.to_owned());
-        }
-    }
-    for (name, value) in given {
-        all.set(name, value.clone());
-    }
-    if all.get("PATH").is_none() {
-        all.set(
-            "PATH",
-            "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".into(),
-        );
-    }
-    all.list
-        .into_iter()
-        .map(|(name, value)| format!("{name}={value}"))
-        .collect()
-}
-
-fn value_of(input: &Input<'_>, variable: &EnvVar, given: &Variables) -> Result<Option<String>, Error> {
+fn value_of(input: &Input<'_>, variable: &EnvVar, given: &Variables<'_>) -> Result<Option<String>, Error> {
     let namespace = skiff_pod_spec::pod::namespace(input.pod);
     let Some(source) = &variable.value_from else {
         let value = variable.value.as_deref().unwrap_or_default();
-        let lookup = |name: &str| {
-            given
-                .get(name)
-                .or_else(|| input.services.get(name).map(String::as_str))
-        };
-        return expand_within(input.budget, value, lookup).map(Some);
+        return expand_within(input.budget, value, |name| given.get(name)).map(Some);
     };
     if let Some(reference) = &source.field_ref {
         let value = downward::pod(input.pod, &reference.field_path, input.facts)?;
@@ -266,7 +211,7 @@ pub(crate) fn arguments(
     container: &Container,
     entrypoint: &[String],
     cmd: &[String],
-    given: &[(String, String)],
+    given: &Variables<'_>,
     budget: &Budget,
 ) -> Result<Vec<String>, Error> {
     // Probes expand their commands each time that they run.
@@ -280,17 +225,9 @@ pub(crate) fn arguments(
         .flatten()
         .filter_map(|probe| probe.exec.as_ref())
     {
-        expand_all(
-            budget,
-            exec.command.as_deref().unwrap_or_default(),
-            &literals(container),
-        )?;
+        expand_literals(budget, container, exec.command.as_deref().unwrap_or_default())?;
     }
-    let values = given
-        .iter()
-        .map(|(name, value)| (name.as_str(), value.as_str()))
-        .collect();
-    let expanded = |words| expand_all(budget, words, &values);
+    let expanded = |words| expand_all(budget, words, |name| given.get(name));
     let command = container.command.as_deref().filter(|command| !command.is_empty());
     let args = container.args.as_deref().filter(|args| !args.is_empty());
     // `ENTRYPOINT [""]` resets the entrypoint of a base image, as in containerd and Docker.
@@ -305,25 +242,30 @@ pub(crate) fn arguments(
 /// Returns the command of an exec probe. As in the kubelet, `$(NAME)` becomes the literal `value` in `env`,
 /// which is empty for a variable with `valueFrom`. So no secret appears in a probe's command line or events.
 pub(crate) fn probe_command(container: &Container, command: &[String]) -> Result<Vec<String>, Error> {
-    expand_all(&Budget::default(), command, &literals(container))
+    expand_literals(&Budget::default(), container, command)
 }
 
-fn literals(container: &Container) -> HashMap<&str, &str> {
+fn expand_literals(budget: &Budget, container: &Container, words: &[String]) -> Result<Vec<String>, Error> {
     let variables = container.env.iter().flatten();
-    variables
+    let values: HashMap<&str, &str> = variables
         .map(|variable| {
             (
                 variable.name.as_str(),
                 variable.value.as_deref().unwrap_or_default(),
             )
         })
-        .collect()
+        .collect();
+    expand_all(budget, words, |name| values.get(name).copied())
 }
 
 /// Expands `$(NAME)` in the words of a command line, and takes their size from the budget.
-fn expand_all(budget: &Budget, words: &[String], values: &HashMap<&str, &str>) -> Result<Vec<String>, Error> {
+fn expand_all<'a>(
+    budget: &Budget,
+    words: &[String],
+    value_of: impl Fn(&str) -> Option<&'a str>,
+) -> Result<Vec<String>, Error> {
     let word = |text: &String| {
-        let word = expand_within(budget, text, |name| values.get(name).copied())?;
+        let word = expand_within(budget, text, &value_of)?;
         budget.take(word.len())?;
         Ok(word)
     };
@@ -396,27 +338,32 @@ mod tests {
         .expect("pod")
     }
 
-    fn run(container: serde_json::Value) -> Result<Vec<(String, String)>, Error> {
+    pub(super) fn links() -> ServiceLinks {
+        let service =
+            json!({"metadata": {"name": "s"}, "spec": {"clusterIP": "10.0.0.1", "ports": [{"port": 80}]}});
+        ServiceLinks::new([&serde_json::from_value(service).expect("service")])
+    }
+
+    fn run(container: serde_json::Value) -> Result<Vec<String>, Error> {
         let pod = pod(container);
         let secret: Secret = serde_json::from_value(json!({"data": {"k": "dg=="}})).expect("secret");
         let map: ConfigMap =
             serde_json::from_value(json!({"data": {"k": "v", "l": "w"}})).expect("config map");
-        environment(&Input {
+        let input = Input {
             pod: &pod,
             container: &pod.spec.as_ref().expect("spec").containers[0],
-            services: &[("S_PORT".to_owned(), "tcp://10.0.0.1:80".to_owned())].into(),
             config_maps: &[("m".to_owned(), Arc::new(map))].into(),
             secrets: &[("known".to_owned(), Arc::new(secret))].into(),
             facts: &facts(),
             volumes: &Mounted::default(),
             budget: &Budget::default(),
-        })
+        };
+        Ok(environment(&input, &links())?.for_process(&[], &[]))
     }
 
-    fn get<'a>(env: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    fn get<'a>(env: &'a [String], name: &str) -> Option<&'a str> {
         env.iter()
-            .find(|(known, _)| known == name)
-            .map(|(_, value)| value.as_str())
+            .find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='))
     }
 
     #[test]
@@ -493,11 +440,17 @@ mod tests {
         let container = |value| serde_json::from_value::<Container>(value).expect("container");
         let entry = vec!["e".to_owned()];
         let cmd = vec!["c".to_owned()];
-        let given = vec![("A".to_owned(), "1".to_owned())];
+        let links = links();
+        let mut given = Variables::new(&links);
+        given.set("A", "1".into());
         let run =
             |value| arguments(&container(value), &entry, &cmd, &given, &Budget::default()).expect("argv");
         assert_eq!(run(json!({"name": "x"})), ["e", "c"]);
         assert_eq!(run(json!({"name": "x", "args": ["$(A)"]})), ["e", "1"]);
+        assert_eq!(
+            run(json!({"name": "x", "args": ["$(S_SERVICE_PORT)"]})),
+            ["e", "80"]
+        );
         assert_eq!(run(json!({"name": "x", "command": ["r"]})), ["r"]);
         assert_eq!(
             run(json!({"name": "x", "command": ["r"], "args": ["s"]})),
@@ -513,19 +466,12 @@ mod tests {
                 &container,
                 &[String::new()],
                 &["c".to_owned()],
-                &[],
+                &Variables::new(&links()),
                 &Budget::default(),
             )
             .expect("argv")
         };
         assert_eq!(run(json!({"name": "x"})), ["c"]);
         assert_eq!(run(json!({"name": "x", "args": ["a"]})), ["a"]);
-    }
-
-    #[test]
-    fn the_image_gives_way_to_the_pod() {
-        let env = merged(&["A=1".into(), "B=2".into()], &[("A".into(), "3".into())]);
-        assert_eq!(env[..2], ["A=3", "B=2"]);
-        assert!(env[2].starts_with("PATH="));
     }
 }

@@ -132,7 +132,7 @@ fn a_service_with_its_endpoints_costs_what_its_size_suggests() {
             meter.measure("names", || cache.record(NAME));
             meter.measure("routes", || subscription::resolve(&cache, NAME, true, &proxy));
             let services = || cache.services.values().map(Arc::as_ref);
-            meter.measure("links", || links::variables(services(), "tenant", true));
+            meter.measure("links", || links::ServiceLinks::new(services()));
             let update = claims::update(&cache, BTreeSet::from([NAME.to_owned()]), &ports, &Idle);
             let outcome = meter.measure("claims", || runtime.block_on(update)).remove(0);
             for part in outcome.proxied.services {

@@ -1,94 +1,98 @@
 //! Service links: the variables that tell a container where services are.
 //! Source: Kubernetes, "Service", environment variables.
 
-use std::collections::BTreeMap;
+use std::ops::Range;
 
 use k8s_openapi::api::core::v1::Service;
 use skiff_objects::ServiceFacts as _;
 use skiff_pod_spec::expand::{MAX_BYTES, link_bytes};
 
-/// Returns the variables for `default/kubernetes` and, if `all` is set, for the Services of the pod's
-/// namespace.
-pub(crate) fn variables<'a>(
-    services: impl Iterator<Item = &'a Service>,
-    namespace: &str,
-    all: bool,
-) -> BTreeMap<String, String> {
-    let mut variables = BTreeMap::new();
-    let mut own = Vec::new();
-    for service in services {
-        let name = service.metadata.name.as_deref().unwrap_or_default();
-        let in_namespace = service.metadata.namespace.as_deref().unwrap_or_default();
-        if in_namespace == "default" && name == "kubernetes" {
-            add(&mut variables, service);
-        } else if all && in_namespace == namespace {
-            own.push(service);
-        }
-    }
-    let mut bytes = 0;
-    for service in own {
-        // No container starts with more, so the rest would only take memory.
-        if bytes > MAX_BYTES {
-            break;
-        }
-        let mut links = BTreeMap::new();
-        add(&mut links, service);
-        bytes += links
-            .iter()
-            .map(|(name, value)| link_bytes(name, value))
-            .sum::<usize>();
-        variables.extend(links);
-    }
-    variables
+/// The variables that Services give to a container. A name may repeat, as for the Services `a` and
+/// `a-service`, and then its last value counts.
+///
+/// Each Service has at least seven, so they share one buffer.
+#[derive(Debug, Default)]
+pub struct ServiceLinks {
+    text: String,
+    /// The positions of each name and value in the text.
+    variables: Vec<(Range<usize>, Range<usize>)>,
+    /// The sum of their [`link_bytes`].
+    bytes: usize,
 }
 
-fn add(variables: &mut BTreeMap<String, String>, service: &Service) {
-    let Some(spec) = &service.spec else { return };
-    let ip = service.cluster_ip();
-    let ports = spec.ports.as_deref().unwrap_or_default();
-    let Some(first) = ports.first() else { return };
-    if ip.is_empty() || service.is_headless() {
-        return;
+impl ServiceLinks {
+    /// Returns the links of these Services, or of as many as exceed the size limit of an environment.
+    pub fn new<'a>(services: impl IntoIterator<Item = &'a Service>) -> Self {
+        let mut links = Self::default();
+        for service in services {
+            // No container starts with more, so the rest would only take memory.
+            if links.bytes > MAX_BYTES {
+                break;
+            }
+            links.add(service);
+        }
+        links
     }
-    let name = upper(service.metadata.name.as_deref().unwrap_or_default());
-    let host = if ip.contains(':') {
-        format!("[{ip}]")
-    } else {
-        ip.to_owned()
-    };
-    variables.insert(format!("{name}_SERVICE_HOST"), ip.to_owned());
-    variables.insert(format!("{name}_SERVICE_PORT"), first.port.to_string());
-    for port in ports {
-        if let Some(port_name) = port.name.as_deref().filter(|name| !name.is_empty()) {
-            variables.insert(
-                format!("{name}_SERVICE_PORT_{}", upper(port_name)),
-                port.port.to_string(),
-            );
+
+    /// Returns the names and values.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        let variables = self.variables.iter().cloned();
+        variables.map(|(name, value)| (&self.text[name], &self.text[value]))
+    }
+
+    fn add(&mut self, service: &Service) {
+        let Some(spec) = &service.spec else { return };
+        let ip = service.cluster_ip();
+        let ports = spec.ports.as_deref().unwrap_or_default();
+        if ports.is_empty() || ip.is_empty() || service.is_headless() {
+            return;
+        }
+        let name = &upper(service.metadata.name.as_deref().unwrap_or_default());
+        let (open, close) = if ip.contains(':') { ("[", "]") } else { ("", "") };
+        self.push(name, "_SERVICE_HOST", ip);
+        for (index, port) in ports.iter().enumerate() {
+            let number = &port.port.to_string();
+            let protocol = port.protocol.as_deref().unwrap_or("TCP");
+            let scheme = &protocol.to_ascii_lowercase();
+            let url = &[scheme, "://", open, ip, close, ":", number].concat();
+            if index == 0 {
+                self.push(name, "_SERVICE_PORT", number);
+                self.push(name, "_PORT", url);
+            }
+            if let Some(port_name) = port.name.as_deref().filter(|name| !name.is_empty()) {
+                self.push(name, &format!("_SERVICE_PORT_{}", upper(port_name)), number);
+            }
+            let prefix = &[name, "_PORT_", number, "_", protocol].concat();
+            self.push(prefix, "", url);
+            self.push(prefix, "_PROTO", scheme);
+            self.push(prefix, "_PORT", number);
+            self.push(prefix, "_ADDR", ip);
         }
     }
-    for (index, port) in ports.iter().enumerate() {
-        let protocol = port.protocol.as_deref().unwrap_or("TCP").to_lowercase();
-        let url = format!("{protocol}://{host}:{}", port.port);
-        if index == 0 {
-            variables.insert(format!("{name}_PORT"), url.clone());
-        }
-        let prefix = format!("{name}_PORT_{}_{}", port.port, protocol.to_uppercase());
-        variables.insert(format!("{prefix}_PROTO"), protocol);
-        variables.insert(format!("{prefix}_PORT"), port.port.to_string());
-        variables.insert(format!("{prefix}_ADDR"), ip.to_owned());
-        variables.insert(prefix, url);
+
+    fn push(&mut self, prefix: &str, suffix: &str, value: &str) {
+        let start = self.text.len();
+        self.text.push_str(prefix);
+        self.text.push_str(suffix);
+        let middle = self.text.len();
+        self.bytes += link_bytes(&self.text[start..], value);
+        self.text.push_str(value);
+        self.variables.push((start..middle, middle..self.text.len()));
     }
 }
 
 fn upper(name: &str) -> String {
-    name.to_uppercase().replace('-', "_")
+    name.to_ascii_uppercase().replace('-', "_")
 }
 
 #[cfg(test)]
 mod tests {
+    use std::{collections::BTreeMap, sync::Arc};
+
+    use kube::ResourceExt as _;
     use serde_json::json;
 
-    use super::*;
+    use super::{super::Table, *};
 
     fn service(namespace: &str, name: &str, ip: &str) -> Service {
         serde_json::from_value(json!({
@@ -98,10 +102,25 @@ mod tests {
         .expect("service")
     }
 
+    /// Returns the links of a pod in the namespace `n`.
+    fn variables(services: &[Service], are_enabled: bool) -> BTreeMap<String, String> {
+        let table = Table::default();
+        for service in services {
+            let key = format!("{}/{}", service.namespace().unwrap(), service.name_any());
+            table.services.write().insert(key, Arc::new(service.clone()));
+        }
+        let pod = json!({"metadata": {"namespace": "n"}, "spec": {"containers": [], "enableServiceLinks": are_enabled}});
+        let links = table.links(&serde_json::from_value(pod).unwrap(), None);
+        links
+            .iter()
+            .map(|(name, value)| (name.into(), value.into()))
+            .collect()
+    }
+
     #[test]
     fn the_links_end_soon_after_the_limit_of_an_environment() {
         let services = Vec::from_iter((0..30_000).map(|n| service("n", &format!("s{n}"), "10.96.0.9")));
-        let links = variables(services.iter(), "n", true);
+        let links = ServiceLinks::new(&services);
         let bytes: usize = links.iter().map(|(name, value)| link_bytes(name, value)).sum();
         assert!((MAX_BYTES + 1..MAX_BYTES + 1000).contains(&bytes), "{bytes}");
     }
@@ -113,7 +132,7 @@ mod tests {
             service("n", "headless", "None"),
             service("m", "x", "10.0.0.9"),
         ];
-        let variables = variables(services.iter(), "n", true);
+        let variables = variables(&services, true);
         assert_eq!(variables["REDIS_PRIMARY_SERVICE_HOST"], "10.0.0.11");
         assert_eq!(variables["REDIS_PRIMARY_SERVICE_PORT"], "6379");
         assert_eq!(variables["REDIS_PRIMARY_SERVICE_PORT_DB"], "6379");
@@ -130,7 +149,7 @@ mod tests {
             service("default", "kubernetes", "10.0.0.1"),
             service("n", "a", "10.0.0.2"),
         ];
-        let variables = variables(services.iter(), "n", false);
+        let variables = variables(&services, false);
         assert_eq!(variables["KUBERNETES_SERVICE_HOST"], "10.0.0.1");
         assert!(!variables.contains_key("A_SERVICE_HOST"));
     }

@@ -59,7 +59,6 @@ use tokio::{
 };
 use tracing::warn;
 
-pub use self::convert::{client_ranges, owner_of};
 use self::{
     announce::Announcer,
     apply::{AppliedState, Change},
@@ -69,6 +68,10 @@ use self::{
     queue::Queue,
     retry::Retries,
     selection::Selection,
+};
+pub use self::{
+    convert::{client_ranges, owner_of},
+    links::ServiceLinks,
 };
 use crate::{
     context::Context,
@@ -128,38 +131,37 @@ impl Table {
             .collect()
     }
 
-    /// Returns a pod's service links. Waits for the first list of Services. `api` replaces the cluster
-    /// address of the API server.
+    /// Returns the links of `default/kubernetes` and, unless the pod disables them, of the Services in its
+    /// namespace. `api` replaces the cluster address of the API server.
     #[expect(clippy::disallowed_fields, reason = "it writes the cluster IP")]
-    async fn links(&self, pod: &Pod, api: Option<SocketAddr>) -> BTreeMap<String, String> {
-        self.listed().await;
-        let all = pod
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.enable_service_links)
-            .unwrap_or(true);
-        let services = self.services.read();
-        let moved = api.zip(services.get(API_SERVICE)).map(|(api, service)| {
-            let mut service = Service::clone(service);
-            let spec = service.spec.get_or_insert_default();
+    fn links(&self, pod: &Pod, api: Option<SocketAddr>) -> ServiceLinks {
+        let mut of_api = self.services.read().get(API_SERVICE).cloned();
+        if let Some((api, service)) = api.zip(of_api.as_mut()) {
+            let spec = Arc::make_mut(service).spec.get_or_insert_default();
             spec.cluster_ip = Some(api.ip().to_string());
             for port in spec.ports.iter_mut().flatten() {
                 port.port = api.port().into();
             }
-            service
-        });
-        let listed = services.iter().map(|(name, service)| match &moved {
-            Some(moved) if name == API_SERVICE => moved,
-            _ => service,
-        });
-        links::variables(listed, pod::namespace(pod), all)
+        }
+        let is_disabled = pod.spec.as_ref().and_then(|spec| spec.enable_service_links) == Some(false);
+        let namespace = pod::namespace(pod);
+        let own = if is_disabled {
+            Vec::new()
+        } else {
+            self.in_namespace(namespace, |service| {
+                (namespace, service.metadata.name.as_deref()) != ("default", Some("kubernetes"))
+            })
+        };
+        ServiceLinks::new(of_api.iter().chain(&own).map(Arc::as_ref))
     }
 }
 
-/// Returns the service links of a pod, with an address of the API server that it can reach.
-pub(crate) async fn links(context: &Context, table: &Table, pod: &Pod) -> BTreeMap<String, String> {
+/// Returns the service links of a pod, with an address of the API server that it can reach. Waits for the
+/// first list of Services.
+pub(crate) async fn links(context: &Context, table: &Table, pod: &Pod) -> ServiceLinks {
     let api = host_network::is_outside(context, pod).then_some(context.node.forwarder);
-    table.links(pod, api).await
+    table.listed().await;
+    table.links(pod, api)
 }
 
 /// The consumers of Services.
