@@ -513,7 +513,7 @@ impl PodNetwork {
     /// The kernel refused the rules, and the previous ones stay in force; or the rules could not be saved for
     /// the next agent.
     pub async fn set_rules(&self, rules: policy::Rules) -> Result<(), Error> {
-        let rules = Arc::new(self.admitting_host(rules));
+        let rules = Arc::new(self.admitting_host(&rules));
         self.enforce(&rules).await?;
         *self.rules.write() = Arc::clone(&rules);
         self.rules_changed.notify_waiters();
@@ -528,20 +528,24 @@ impl PodNetwork {
     /// # Errors
     /// The kernel refused the rules.
     pub async fn stage_rules(&self, rules: policy::Rules) -> Result<policy::Staged, Error> {
-        self.policy_tables.stage(&self.admitting_host(rules)).await
+        self.policy_tables.stage(&self.admitting_host(&rules)).await
     }
 
     /// Lets the host reach its pods, as the node itself does.
-    fn admitting_host(&self, mut rules: policy::Rules) -> policy::Rules {
+    fn admitting_host(&self, rules: &policy::Rules) -> policy::Rules {
         let host = egress::host::address(&self.config).all().map(IpNet::from);
         let host = policy::Allow {
             others: Some(host.map(Into::into).collect()),
             ports: None,
         };
-        for ingress in rules.values_mut().filter_map(|pod| pod.ingress.as_mut()) {
-            ingress.push(host.clone());
-        }
-        rules
+        let admitting = policy::map_shared(rules, |pod| {
+            let mut pod = pod.clone();
+            if let Some(ingress) = &mut pod.ingress {
+                ingress.push(host.clone());
+            }
+            Arc::new(pod)
+        });
+        admitting.into_iter().collect()
     }
 
     /// Installs these rules in the kernel.

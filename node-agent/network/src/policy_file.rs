@@ -5,17 +5,20 @@
 
 use std::{
     fs,
-    io::{self, Write as _},
+    io::{self, BufWriter, Write},
     net::IpAddr,
     path::{Path, PathBuf},
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use skiff_support::versioned::Format;
 use skiff_support::{AtomicFile, absence::if_present};
 use tracing::error;
 
-use crate::policy::{PodRules, Rules};
+use crate::policy::{PodRules, Rules, map_shared};
 
 /// The file's name in the network's directory.
 pub(crate) const NAME: &str = "rules.json";
@@ -51,7 +54,7 @@ impl RulesFile {
                 ingress: Some(Vec::new()),
                 egress: Some(Vec::new()),
             };
-            pods.map(|pod| (pod, isolated.clone())).collect()
+            pods.map(|pod| (pod, isolated.clone().into())).collect()
         });
         (Self { path, is_unreadable }, rules)
     }
@@ -60,7 +63,7 @@ impl RulesFile {
     /// for.
     pub fn save(&self, rules: &Rules) -> io::Result<()> {
         AtomicFile::new(&self.path).unsynced().write_with(|file| {
-            file.write_all(&serde_json::to_vec(rules)?)?;
+            write(rules, BufWriter::new(file))?;
             // The unreadable file is moved only after the write, so that after a failed write it still makes
             // the next agent fail closed.
             if self.is_unreadable.load(Relaxed) {
@@ -70,6 +73,21 @@ impl RulesFile {
             Ok(())
         })
     }
+}
+
+/// Writes the rules as JSON, and encodes those that pods share only once.
+fn write(rules: &Rules, mut out: impl Write) -> io::Result<()> {
+    let encoded = map_shared(rules, |pod| {
+        serde_json::to_vec(pod).map(Arc::new).map_err(Arc::new)
+    });
+    out.write_all(b"{")?;
+    for (index, (address, json)) in encoded.into_iter().enumerate() {
+        let comma = if index == 0 { "" } else { "," };
+        write!(out, "{comma}\"{address}\":")?;
+        out.write_all(&json.map_err(io::Error::other)?)?;
+    }
+    out.write_all(b"}")?;
+    out.flush()
 }
 
 #[cfg(test)]

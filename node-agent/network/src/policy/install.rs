@@ -18,18 +18,20 @@ use skiff_netns_proxy::netns::Namespace;
 use tracing::debug;
 
 use super::{
-    Allow, Direction, Rules,
+    Allow, Direction, PortRange, Rules,
+    compact::compact,
+    map_shared,
     table::{self, DENY, Extras, FIXED_NAMES, PodChain, TABLE, empty_chain},
 };
 use crate::{
     Config, Error,
-    nftables::{self, Changes, Family, Rule},
+    nftables::{self, Changes, End, Family, Rule},
     run_in,
 };
 
 /// The size at which a transaction takes no further rule or range.
 const TRANSACTION_BYTES: usize = 64 << 10;
-/// The address ranges that are added to a set together.
+/// The ranges of addresses or ports that are added to a set together.
 const RANGES_AT_ONCE: usize = 256;
 /// The chains or sets that one transaction removes.
 const REMOVALS_AT_ONCE: usize = 128;
@@ -113,16 +115,18 @@ impl Tables {
             };
             for direction in [Direction::Egress, Direction::Ingress] {
                 let mut created = Lists::new();
-                for (address, pod) in rules {
+                let lists = map_shared(rules, |pod| {
                     let list = match direction {
-                        Direction::Egress => &pod.egress,
-                        Direction::Ingress => &pod.ingress,
+                        Direction::Egress => pod.egress.as_ref()?,
+                        Direction::Ingress => pod.ingress.as_ref()?,
                     };
-                    let Some(list) = list else { continue };
-                    if Family::from_ip(*address) != family {
+                    Some((list, self.find(family, direction, list)))
+                });
+                for (address, list) in lists {
+                    let Some((list, known)) = list else { continue };
+                    if Family::from_ip(address) != family {
                         continue;
                     }
-                    let known = self.find(family, direction, list);
                     let name = match known.or_else(|| created.get(list).cloned()) {
                         Some(name) => name,
                         None => {
@@ -132,7 +136,7 @@ impl Tables {
                             name
                         }
                     };
-                    chains.push((*address, direction, name));
+                    chains.push((address, direction, name));
                 }
                 writer.commit().await?;
                 let created = created
@@ -311,19 +315,54 @@ impl Writer<'_> {
             .await?;
         self.add(|changes| changes.group_set(name).chain(&empty_chain(name)))
             .await?;
-        for (group, allow) in (0..).zip(list) {
-            for ranges in allow.others.as_deref().unwrap_or_default().chunks(RANGES_AT_ONCE) {
-                let mut ranges = Vec::from_iter(ranges.iter().map(|range| (range.first, range.last)));
-                ranges.retain(|(first, _)| Family::from_ip(*first) == family);
-                self.add(|changes| changes.group_ranges(name, group, ranges.into_iter()))
-                    .await?;
+        let other_end = match direction {
+            Direction::Egress => End::To,
+            Direction::Ingress => End::From,
+        };
+        let mut group = 0;
+        for allow in compact(list, family) {
+            let mut rule = Rule::new();
+            if let Some(others) = &allow.others {
+                group += 1;
+                for ranges in others.chunks(RANGES_AT_ONCE) {
+                    let ranges = Vec::from_iter(ranges.iter().map(|range| (range.first, range.last)));
+                    self.add(|changes| changes.group_ranges(name, group, ranges.into_iter()))
+                        .await?;
+                }
+                rule = rule.in_group(family, other_end, name, group);
             }
-            for rule in table::allowing(allow, family, direction, name, group) {
-                self.add(|changes| changes.rules(name, &[rule])).await?;
+            let Some(ports) = &allow.ports else {
+                self.add(|changes| changes.rules(name, &[rule.back()])).await?;
+                continue;
+            };
+            for ports in ports.chunk_by(|one, next| one.protocol == next.protocol) {
+                group += 1;
+                let rule = self.match_ports(rule.clone(), ports, name, group).await?;
+                self.add(|changes| changes.rules(name, &[rule.back()])).await?;
             }
         }
         self.add(|changes| changes.rules(name, &[Rule::new().goto(DENY)]))
             .await
+    }
+
+    /// Narrows a rule to ports of one protocol. Several ranges become the `group` of `set`.
+    async fn match_ports(
+        &mut self,
+        rule: Rule,
+        ports: &[PortRange],
+        set: &str,
+        group: u32,
+    ) -> Result<Rule, Error> {
+        let rule = rule.protocol(ports[0].protocol);
+        if let [only] = ports {
+            return Ok(rule.port_between(only.first, only.last));
+        }
+        for ranges in ports.chunks(RANGES_AT_ONCE) {
+            let ranges = Vec::from_iter(ranges.iter().map(|range| (range.first, range.last)));
+            self.add(|changes| changes.group_ports(set, group, ranges.into_iter()))
+                .await?;
+        }
+        Ok(rule.port_in_group(self.family, set, group))
     }
 
     async fn add(&mut self, add: impl FnOnce(Changes<'static>) -> Changes<'static>) -> Result<(), Error> {

@@ -1,11 +1,12 @@
 //! Network policy for this node's pods, as plain addresses and ports. The kernel enforces it for routed
 //! packets, and relays query it for their connections. Policy selectors are resolved elsewhere.
 
+mod compact;
 mod install;
 mod table;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashMap},
     net::{IpAddr, SocketAddr},
     sync::Arc,
 };
@@ -81,7 +82,23 @@ pub struct PodRules {
 ///
 /// An entry with an address of the Service range stands for cluster DNS. Without it, no rule applies to
 /// queries.
-pub type Rules = BTreeMap<IpAddr, PodRules>;
+///
+/// Pods with equal rules should share one value, because most work on it is then done once for all of them.
+pub type Rules = BTreeMap<IpAddr, Arc<PodRules>>;
+
+/// Returns each address with the result of `work` for its rules, which is called once for rules that several
+/// addresses share.
+pub(crate) fn map_shared<'r, T: Clone>(
+    rules: &'r Rules,
+    mut work: impl FnMut(&'r PodRules) -> T,
+) -> Vec<(IpAddr, T)> {
+    let mut results = HashMap::new();
+    let result = |(address, pod): (&IpAddr, &'r Arc<PodRules>)| {
+        let result = results.entry(Arc::as_ptr(pod)).or_insert_with(|| work(pod));
+        (*address, result.clone())
+    };
+    rules.iter().map(result).collect()
+}
 
 /// Rules that can be replaced while others read them.
 pub(crate) type Shared = Arc<RwLock<Arc<Rules>>>;
@@ -256,6 +273,23 @@ mod tests {
     }
 
     #[test]
+    fn shared_rules_are_worked_on_once() {
+        let shared = [Arc::new(PodRules::default()), Arc::new(PodRules::default())];
+        let entry = |last: u8| {
+            (
+                IpAddr::from([10, 0, 0, last]),
+                Arc::clone(&shared[usize::from(last % 2)]),
+            )
+        };
+        let mut calls = 0..;
+        let results = map_shared(&(0..5).map(entry).collect(), |_| calls.next().unwrap());
+        assert_eq!(
+            Vec::from_iter(results.iter().map(|(_, call)| *call)),
+            [0, 1, 0, 1, 0]
+        );
+    }
+
+    #[test]
     fn families_stay_apart() {
         let all = [net("::/0"), net("255.255.255.255/32"), net("fd00::/8")];
         assert_eq!(
@@ -314,7 +348,8 @@ mod tests {
                     ports: Some(vec![tcp(80, 90)]),
                 }]),
                 egress: None,
-            },
+            }
+            .into(),
         );
         let may = |from, to, protocol, port| {
             allows(
@@ -337,7 +372,8 @@ mod tests {
             PodRules {
                 ingress: None,
                 egress: Some(Vec::new()),
-            },
+            }
+            .into(),
         );
         let flow = Flow {
             from: two,

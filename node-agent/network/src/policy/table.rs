@@ -1,18 +1,18 @@
 //! The nftables rules of network policies. No I/O.
 //!
 //! ```text
-//! forward, input ─► pods ─► the chain of a list of allow rules, with a set of its addresses ─► deny
+//! forward, input ─► pods ─► the chain of a list of allow rules, with its addresses and ports in a set ─► deny
 //! ```
 
 use std::{net::IpAddr, sync::Arc};
 
 use ipnet::IpNet;
 
-use super::{Allow, Direction};
+use super::Direction;
 use crate::{
     Config,
     link::LOOPBACK,
-    nftables::{Chain, Changes, End, Family, Hook, Rule},
+    nftables::{Chain, Changes, Family, Hook, Rule},
 };
 
 /// Name of the nftables table in the node namespace.
@@ -119,30 +119,4 @@ fn denying(config: &Config, family: Family, extras: Extras<'_>) -> Vec<Rule> {
     }
     rules.push(Rule::new().drop());
     rules
-}
-
-/// Returns the rules that accept the traffic of `allow`. If it names addresses, they are the `group` of
-/// `set`.
-pub(super) fn allowing(
-    allow: &Allow,
-    family: Family,
-    direction: Direction,
-    set: &str,
-    group: u32,
-) -> Vec<Rule> {
-    let rule = match direction {
-        _ if allow.others.is_none() => Rule::new(),
-        Direction::Egress => Rule::new().in_group(family, End::To, set, group),
-        Direction::Ingress => Rule::new().in_group(family, End::From, set, group),
-    };
-    let Some(ports) = &allow.ports else {
-        return vec![rule.back()];
-    };
-    let rules = ports.iter().map(|ports| {
-        rule.clone()
-            .protocol(ports.protocol)
-            .port_between(ports.first, ports.last)
-            .back()
-    });
-    rules.collect()
 }

@@ -69,7 +69,8 @@ pub async fn policies_apply_to_cluster_dns_once_it_is_among_the_rules() -> Resul
             PodRules {
                 ingress: None,
                 egress,
-            },
+            }
+            .into(),
         )
     };
     let resolver = |ingress| {
@@ -78,7 +79,8 @@ pub async fn policies_apply_to_cluster_dns_once_it_is_among_the_rules() -> Resul
             PodRules {
                 ingress,
                 egress: None,
-            },
+            }
+            .into(),
         )
     };
     let only_udp = Allow {
@@ -168,7 +170,7 @@ pub async fn a_flow_that_another_node_denies_counts_as_failed() -> Result<()> {
         egress: None,
     };
     nodes[1]
-        .set_rules([(server.address.into(), closed)].into())
+        .set_rules([(server.address.into(), closed.into())].into())
         .await?;
     // These are more than the kernel's default burst of ICMP errors.
     for port in 4000..4010 {
@@ -234,7 +236,7 @@ async fn outside_clients(rootless: bool) -> Result<()> {
             ingress: only_from(friend),
             egress: None,
         };
-        let admit_friend = Rules::from([(backend.ip(), admit_friend)]);
+        let admit_friend = Rules::from([(backend.ip(), admit_friend.into())]);
         let socket_at =
             async |from: IpAddr| anyhow::Ok(UdpSocket::from_std(router.udp_socket((from, 0).into()).await?)?);
         let ask = async |from: IpAddr| {

@@ -43,7 +43,7 @@ pub fn isolated(pod: &Pod, is_ingress: bool) -> skiff_pod_network::policy::Rules
         ingress: is_ingress.then(Vec::new),
         egress: (!is_ingress).then(Vec::new),
     };
-    both(pod).map(|address| (address, rules.clone())).into()
+    both(pod).map(|address| (address, rules.clone().into())).into()
 }
 
 /// A service that the kernel does not translate, because of its affinity.

@@ -64,7 +64,9 @@ pub async fn as_root_processes_of_the_host_reach_pods_and_services() -> Result<(
             ingress: Some(Vec::new()),
             egress: None,
         };
-        network.set_rules([(one.address.into(), closed)].into()).await?;
+        network
+            .set_rules([(one.address.into(), closed.into())].into())
+            .await?;
         for to in [(one.address, 80).into(), WEB] {
             ensure!(ask(to).await? == own, "{egress}: {to}");
         }

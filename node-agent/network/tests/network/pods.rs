@@ -280,7 +280,7 @@ pub async fn a_restarted_agent_begins_with_the_rules_there_were() -> Result<()> 
         egress: None,
     };
     network
-        .set_rules([(server.address.into(), closed)].into())
+        .set_rules([(server.address.into(), closed.into())].into())
         .await?;
     drop(network);
 
@@ -326,9 +326,8 @@ pub async fn a_restarted_agent_begins_with_the_rules_there_were() -> Result<()> 
 }
 
 pub async fn a_policy_may_have_hundreds_of_rules() -> Result<()> {
-    let (_dir, network) = start().await?;
+    let (_dir, network) = hold::start_dual(EgressMode::Sockets).await?;
     let [client, server] = pods(&network, ["client", "server"]).await?;
-    server.serve_tcp(1200, "server").await?;
     let allow = |port| policy::Allow {
         others: None,
         ports: Some(vec![policy::PortRange {
@@ -338,11 +337,36 @@ pub async fn a_policy_may_have_hundreds_of_rules() -> Result<()> {
         }]),
     };
     let rules = policy::PodRules {
-        ingress: Some((2..=1200).step_by(2).map(allow).collect()),
+        ingress: Some((2..=1200).step_by(2).chain([u16::MAX]).map(allow).collect()),
         egress: None,
     };
-    network.set_rules([(server.address.into(), rules)].into()).await?;
-    greeting(&mut client.connect((server.address, 1200).into()).await?).await?;
+    let addresses = hold::both(&server);
+    network
+        .set_rules(addresses.map(|address| (address, rules.clone().into())).into())
+        .await?;
+    for (port, is_allowed) in [
+        (1, false),
+        (2, true),
+        (1199, false),
+        (1200, true),
+        (1201, false),
+        (u16::MAX, true),
+    ] {
+        for address in addresses {
+            let to = SocketAddr::new(address, port);
+            let _listener = server
+                .namespace
+                .run(move || std::net::TcpListener::bind(to))
+                .await??;
+            match client.connect(to).await {
+                Ok(_) => ensure!(is_allowed, "{to} is open"),
+                Err(error) => ensure!(
+                    !is_allowed && error.kind() == io::ErrorKind::ConnectionRefused,
+                    "{to}: {error}"
+                ),
+            }
+        }
+    }
     Ok(network.destroy().await?)
 }
 

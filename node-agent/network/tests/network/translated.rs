@@ -415,7 +415,7 @@ pub async fn datagrams_for_a_service_come_to_another_node_from_their_own_pod() -
         egress: None,
     };
     nodes[1]
-        .set_rules([(server.address.into(), only_client)].into())
+        .set_rules([(server.address.into(), only_client.into())].into())
         .await?;
     drop(far);
     socket.send_to(b"lost", at).await?;
@@ -482,7 +482,7 @@ pub async fn what_a_policy_forbids_is_refused_at_once_by_services_too() -> Resul
         egress: None,
     };
     network
-        .set_rules([(server.address.into(), closed)].into())
+        .set_rules([(server.address.into(), closed.into())].into())
         .await?;
     let refused = client.connect(WEB).await.map(drop).map_err(|error| error.kind());
     ensure!(refused == Err(io::ErrorKind::ConnectionRefused), "{refused:?}");

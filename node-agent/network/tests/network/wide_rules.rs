@@ -56,12 +56,12 @@ fn admitting(others: Vec<AddressRange>, port: u16) -> Allow {
     }
 }
 
-fn ingress(pod: &Pod, allowed: Vec<Allow>) -> (IpAddr, PodRules) {
+fn ingress(pod: &Pod, allowed: Vec<Allow>) -> (IpAddr, Arc<PodRules>) {
     let rules = PodRules {
         ingress: Some(allowed),
         egress: None,
     };
-    (pod.address.into(), rules)
+    (pod.address.into(), rules.into())
 }
 
 pub async fn wide_rules_are_staged_once_and_outlast_the_changes_of_others() -> Result<()> {
@@ -76,9 +76,17 @@ pub async fn wide_rules_are_staged_once_and_outlast_the_changes_of_others() -> R
     };
     let single = |address: Ipv4Addr| AddressRange::from(IpNet::from(IpAddr::from(address)));
     let far = |count: u32| (0..count).map(move |index| single((0x0100_0000 + 2 * index).into()));
-    let mut wide = Vec::from_iter((81..700).map(|port| admitting(far(2).collect(), port)));
+    let mut wide = Vec::from_iter((81..700).map(|port| {
+        admitting(
+            far(2)
+                .chain([single((0x0200_0000 + u32::from(port)).into())])
+                .collect(),
+            port,
+        )
+    }));
     wide.push(admitting(vec![IpNet::from(ipnet::Ipv4Net::default()).into()], 82));
     wide.push(admitting(far(3000).chain([single(client.address)]).collect(), 80));
+    wide.extend([900, 902].map(|port| admitting(far(1).collect(), port)));
     let of_red = Rules::from([ingress(&red, wide.clone()), ingress(&twin, wide.clone())]);
 
     let staged = network.stage_rules(of_red.clone()).await?;

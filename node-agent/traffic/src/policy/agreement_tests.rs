@@ -10,7 +10,7 @@ use skiff_protocol::ingress::identity::Identity;
 use skiff_resources::network_policy::{self, End, ProxyFacts, Scope};
 
 use super::{
-    select::RuleInputs,
+    select::{PolicyPod, RuleInputs},
     tests::{pod, resolver},
 };
 
@@ -159,4 +159,52 @@ fn the_server_and_the_nodes_allow_the_same_connections() {
         allowed_and_denied.iter().all(|count| *count > 2000),
         "{allowed_and_denied:?}"
     );
+}
+
+#[test]
+fn pods_that_share_their_rules_get_those_that_each_would_get_alone() {
+    let mut shared = 0;
+    for seed in 0..200 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let scopes = NAMESPACES.map(|name| scope(&mut random, name));
+        let own = Vec::from_iter((2..12).map(|number| {
+            let namespace = NAMESPACES.choose(&mut random).unwrap();
+            let name = ["web", "db", "job"].choose(&mut random).unwrap();
+            pod(
+                namespace,
+                name,
+                &format!("10.0.0.{number}"),
+                random.random_range(80..82),
+            )
+        }));
+        let policies = typed(scopes.iter().flat_map(|scope| &scope.policies));
+        let namespaces = typed(scopes.iter().map(|scope| &scope.namespace));
+        let rules = |own: &[PolicyPod], others: &[&PolicyPod]| {
+            let inputs = RuleInputs {
+                policies: &policies,
+                namespaces: &namespaces,
+                own,
+                others,
+                resolver: &resolver(),
+                classes: &BTreeMap::new(),
+            };
+            inputs.rules().all()
+        };
+        let together = rules(&own, &[]);
+        for pod in &own {
+            let others = Vec::from_iter(own.iter().filter(|other| *other != pod));
+            let alone = rules(std::slice::from_ref(pod), &others);
+            let address = &pod.addresses[0];
+            assert_eq!(
+                together.get(address),
+                alone.get(address),
+                "seed {seed}: {address}"
+            );
+        }
+        shared += together
+            .values()
+            .filter(|rules| Arc::strong_count(rules) > 1)
+            .count();
+    }
+    assert!(shared > 200, "{shared} pods share their rules");
 }

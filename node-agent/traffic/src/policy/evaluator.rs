@@ -56,7 +56,7 @@ impl Snapshot {
         }
     }
 
-    fn rules(&self, policies: &BTreeMap<String, NetworkPolicy>) -> Shares {
+    fn rules(&self, policies: &BTreeMap<String, Arc<NetworkPolicy>>) -> Shares {
         let inputs = RuleInputs {
             policies,
             own: &self.own,
@@ -181,7 +181,7 @@ impl Evaluator {
     fn start(&mut self, namespace: String, inputs: &RuleInputs<'_>, basis: Basis, snapshot: Arc<Snapshot>) {
         let policies = inputs.policies.iter();
         let policies = policies.filter(|(_, policy)| policy.metadata.namespace.as_ref() == Some(&namespace));
-        let policies = BTreeMap::from_iter(policies.map(|(key, policy)| (key.clone(), policy.clone())));
+        let policies = BTreeMap::from_iter(policies.map(|(key, policy)| (key.clone(), Arc::clone(policy))));
         let stage = Arc::clone(&self.stage);
         let limiter = self.limiter.clone();
         self.tasks.spawn(async move {

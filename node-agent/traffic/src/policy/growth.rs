@@ -1,6 +1,6 @@
 //! NetworkPolicies with their pods and namespaces cost a node what their size suggests.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use k8s_openapi::api::{
     core::v1::{Namespace, Pod},
@@ -40,7 +40,8 @@ fn a_policy_with_its_pods_and_namespaces_costs_what_its_size_suggests() {
         .copies("Namespace", |_, _| {})
         .always(&["NetworkPolicy.spec.ingress.ports", "Pod:copies"])
         .check(|objects, meter| {
-            let policies = by_name::<NetworkPolicy>(objects.all("NetworkPolicy"));
+            let policies = by_name::<NetworkPolicy>(objects.all("NetworkPolicy")).into_iter();
+            let policies = BTreeMap::from_iter(policies.map(|(name, policy)| (name, Arc::new(policy))));
             let namespaces = by_name::<Namespace>(objects.all("Namespace"));
             let pods: Vec<Pod> = objects.all("Pod");
             // The addresses are not adjacent, so that they do not merge into one range.
@@ -50,7 +51,7 @@ fn a_policy_with_its_pods_and_namespaces_costs_what_its_size_suggests() {
             let pods = meter.measure("pods", || Vec::from_iter((1..).zip(pods.iter().rev()).map(facts)));
             let (own, others) = pods.split_at(pods.len().min(LOCAL_PODS));
             meter.measure("scopes", || {
-                PeerNeeds::new(policies.values(), own).scopes(&namespaces)
+                PeerNeeds::new(policies.values().map(Arc::as_ref), own).scopes(&namespaces)
             });
             let inputs = RuleInputs {
                 policies: &policies,

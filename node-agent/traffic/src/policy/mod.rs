@@ -84,7 +84,7 @@ type ApplyResult = Result<(), Arc<skiff_pod_network::Error>>;
 struct Watches {
     client: Client,
     node: String,
-    policies: Mirror<NetworkPolicy, NetworkPolicy>,
+    policies: Mirror<NetworkPolicy, Arc<NetworkPolicy>>,
     namespaces: Option<Mirror<Namespace, Namespace>>,
     pods: BTreeMap<Scope, Mirror<Pod, PolicyPod>>,
     resolver: Resolver,
@@ -101,7 +101,7 @@ impl Watches {
     fn new(client: Client, node: &str, resolver: Resolver, readiness: Readiness) -> Self {
         let policies = retry::watch_needed(Api::all(client.clone()), Config::default(), readiness);
         Self {
-            policies: Mirror::new(policies, Some),
+            policies: Mirror::new(policies, |policy| Some(Arc::new(policy))),
             client,
             node: node.to_owned(),
             namespaces: None,
@@ -138,12 +138,10 @@ impl Watches {
             self.wide_until = Instant::now() + WIDE_PERIOD;
         }
         let is_wide = Instant::now() < self.wide_until;
-        let needs = PeerNeeds::new(self.policies.store.objects.values(), own);
+        let policies = self.policies.store.objects.values().map(Arc::as_ref);
+        let needs = PeerNeeds::new(policies.clone(), own);
         // The resolver's clients are all local, so its policies need no pods of other nodes.
-        let of_resolver = PeerNeeds::new(
-            self.policies.store.objects.values(),
-            std::slice::from_ref(&self.resolver.pod),
-        );
+        let of_resolver = PeerNeeds::new(policies, std::slice::from_ref(&self.resolver.pod));
         let needs_namespaces = needs.has_namespace_selectors() || of_resolver.has_namespace_selectors();
         if !is_wide && !needs_namespaces {
             self.namespaces = None;

@@ -83,68 +83,64 @@ impl<'a> PeerNeeds<'a> {
         if self.all_pods || self.peers.len() > MAX_PEERS {
             return [Scope::default()].into();
         }
-        let mut exact = BTreeSet::new();
-        for (own, peer) in &self.peers {
-            let labels = peer.pod_selector.as_ref().map_or_default(query);
-            let names = match &peer.namespace_selector {
-                None => vec![Some((*own).to_owned())],
-                Some(selector) => {
-                    let selected = namespaces
-                        .iter()
-                        .filter(|(_, one)| selects(selector, one.labels()));
-                    let names =
-                        Vec::from_iter(selected.take(MAX_SCOPES + 1).map(|(name, _)| Some(name.clone())));
-                    // Scopes of that many namespaces would be merged anyway.
-                    if names.len() > MAX_SCOPES {
-                        vec![None]
-                    } else {
-                        names
-                    }
-                }
+        let queries = self
+            .peers
+            .iter()
+            .map(|(_, peer)| peer.pod_selector.as_ref().map_or_default(query));
+        let queries = Vec::from_iter(queries);
+        let mut exact = Vec::new();
+        for ((own, peer), labels) in self.peers.iter().zip(&queries) {
+            let Some(selector) = &peer.namespace_selector else {
+                exact.push((Some(*own), labels.as_str()));
+                continue;
             };
-            exact.extend(names.into_iter().map(|namespace| Scope {
-                namespace,
-                labels: labels.clone(),
-            }));
+            let selected = namespaces
+                .iter()
+                .filter(|(_, one)| selects(selector, one.labels()));
+            let mut names =
+                Vec::from_iter(selected.take(MAX_SCOPES + 1).map(|(name, _)| Some(name.as_str())));
+            // Scopes of that many namespaces would be merged anyway.
+            if names.len() > MAX_SCOPES {
+                names = vec![None];
+            }
+            exact.extend(names.into_iter().map(|namespace| (namespace, labels.as_str())));
         }
-        let widenings: [fn(Scope) -> Scope; 3] = [
+        let widenings: [fn(Candidate<'_>) -> Candidate<'_>; 3] = [
             |scope| scope,
-            |mut scope| {
-                if !scope.labels.is_empty() {
-                    scope.namespace = None;
-                }
-                scope
-            },
-            |scope| Scope {
-                labels: String::new(),
-                ..scope
-            },
+            |(namespace, labels)| (if labels.is_empty() { namespace } else { None }, labels),
+            |(namespace, _)| (namespace, ""),
         ];
-        let widened = widenings
+        widenings
             .into_iter()
-            .map(|widen| exact.iter().cloned().map(widen).collect());
-        widened
-            .map(without_covered)
-            .find(|scopes| scopes.len() <= MAX_SCOPES)
+            .find_map(|widen| few_scopes(exact.iter().copied().map(widen)))
             .unwrap_or_else(|| [Scope::default()].into())
     }
 }
 
-/// Drops the scopes that lie within another.
-fn without_covered(scopes: BTreeSet<Scope>) -> BTreeSet<Scope> {
-    let is_covered = |scope: &Scope| {
-        let whole_namespace = Scope {
-            labels: String::new(),
-            ..scope.clone()
-        };
-        let wider = [Scope::default(), whole_namespace];
-        wider.iter().any(|wider| wider != scope && scopes.contains(wider))
+/// The namespace and the labels of a [`Scope`].
+type Candidate<'a> = (Option<&'a str>, &'a str);
+
+/// Returns the scopes that lie within no other, unless they are more than [`MAX_SCOPES`].
+fn few_scopes<'a>(candidates: impl Iterator<Item = Candidate<'a>> + Clone) -> Option<BTreeSet<Scope>> {
+    let unlabelled = candidates.clone().filter(|(_, labels)| labels.is_empty());
+    let whole = BTreeSet::from_iter(unlabelled.map(|(namespace, _)| namespace));
+    if whole.contains(&None) {
+        return Some([Scope::default()].into());
+    }
+    let mut scopes = BTreeSet::new();
+    for (namespace, labels) in candidates {
+        if labels.is_empty() || !whole.contains(&namespace) {
+            scopes.insert((namespace, labels));
+        }
+        if scopes.len() > MAX_SCOPES {
+            return None;
+        }
+    }
+    let scope = |(namespace, labels): Candidate<'_>| Scope {
+        namespace: namespace.map(str::to_owned),
+        labels: labels.to_owned(),
     };
-    scopes
-        .iter()
-        .filter(|scope| !is_covered(scope))
-        .cloned()
-        .collect()
+    Some(scopes.into_iter().map(scope).collect())
 }
 
 /// The longest label selector of a watch, in bytes.

@@ -9,6 +9,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
     net::IpAddr,
+    sync::Arc,
 };
 
 use ipnet::IpNet;
@@ -96,7 +97,7 @@ fn protocol(name: Option<&str>) -> Option<u8> {
 
 /// The inputs of the rules.
 pub(super) struct RuleInputs<'w> {
-    pub policies: &'w BTreeMap<String, NetworkPolicy>,
+    pub policies: &'w BTreeMap<String, Arc<NetworkPolicy>>,
     /// The pods of this node.
     pub own: &'w [PolicyPod],
     /// The pods of other nodes that may be peers of the local pods.
@@ -167,7 +168,14 @@ struct Peers<'w> {
     addresses: Option<Vec<AddressRange>>,
 }
 
-/// A policy, with the positions of the local pods that it selects.
+/// Local pods that get the same rules, because the same policies select them and their named ports are equal.
+struct Group<'p> {
+    /// Never empty.
+    pods: Vec<&'p PolicyPod>,
+    rules: PodRules,
+}
+
+/// A policy, with the positions of the groups that it selects.
 type Selection<'p> = (&'p NetworkPolicySpec, Vec<usize>);
 
 /// The evaluation of the policies of one namespace.
@@ -184,73 +192,95 @@ struct Evaluation<'w> {
 impl<'w> Evaluation<'w> {
     /// Returns the rules of `own`, the namespace's pods on this node.
     fn share(&mut self, own: &[&PolicyPod], policies: &[&NetworkPolicySpec]) -> Share {
-        let mut rules = vec![PodRules::default(); own.len()];
-        let outcome = match self.isolate(own, policies, &mut rules) {
+        let mut groups = Vec::new();
+        let outcome = match self.isolate(own, policies, &mut groups) {
             Ok(selections) => selections
                 .iter()
-                .try_for_each(|selection| self.allow(own, selection, &mut rules))
-                .and_then(|()| self.budget.check_kernel_rules(&rules)),
+                .try_for_each(|selection| self.allow(selection, &mut groups))
+                .and_then(|()| {
+                    self.budget
+                        .check_kernel_rules(groups.iter().map(|group| &group.rules))
+                }),
             // Any pod may be selected by the policies that were not looked at.
             Err(over) => {
-                rules.fill(PodRules {
+                let rules = PodRules {
                     ingress: Some(Vec::new()),
                     egress: Some(Vec::new()),
-                });
+                };
+                groups = vec![Group {
+                    pods: own.to_vec(),
+                    rules,
+                }];
                 Err(over)
             }
         };
-        let addresses = own.iter().map(|pod| pod.addresses.clone());
-        let pods = addresses
-            .zip(rules)
-            .filter(|(_, rules)| *rules != PodRules::default());
-        Share::new(pods.collect(), outcome)
+        groups.retain(|group| group.rules != PodRules::default());
+        let by_address = |Group { pods, rules }: Group<'_>| {
+            (
+                pods.iter().flat_map(|pod| &pod.addresses).copied().collect(),
+                rules,
+            )
+        };
+        Share::new(groups.into_iter().map(by_address).collect(), outcome)
     }
 
-    /// Restricts the directions of the pods that each policy selects.
+    /// Groups the pods that policies select, and restricts their directions.
     fn isolate<'p>(
         &mut self,
-        own: &[&PolicyPod],
+        own: &[&'p PolicyPod],
         policies: &[&'p NetworkPolicySpec],
-        rules: &mut [PodRules],
+        groups: &mut Vec<Group<'p>>,
     ) -> Result<Vec<Selection<'p>>, OverBudget> {
-        let mut selections = Vec::new();
-        for &policy in policies {
-            let selector = Selector::new(policy.pod_selector.as_ref());
-            let mut selected = Vec::new();
-            for (position, pod) in own.iter().enumerate() {
-                if !self.budget.selects(selector, &pod.labels)? {
-                    continue;
+        let selectors = policies
+            .iter()
+            .map(|policy| Selector::new(policy.pod_selector.as_ref()));
+        let selectors = Vec::from_iter(selectors);
+        let mut alike: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for &pod in own {
+            let mut selecting = Vec::new();
+            for (position, selector) in selectors.iter().enumerate() {
+                if self.budget.selects(*selector, &pod.labels)? {
+                    selecting.push(position);
                 }
-                if restricts(policy, "Ingress") {
-                    rules[position].ingress.get_or_insert_default();
-                }
-                if restricts(policy, "Egress") {
-                    rules[position].egress.get_or_insert_default();
-                }
-                selected.push(position);
             }
-            if !selected.is_empty() {
-                self.budget.keep(selected.len())?;
-                selections.push((policy, selected));
-            }
+            self.budget.keep(selecting.len())?;
+            alike.entry((selecting, &pod.ports)).or_default().push(pod);
         }
+        let mut selections = Vec::from_iter(policies.iter().map(|policy| (*policy, Vec::new())));
+        for ((selecting, _), pods) in alike {
+            for &position in &selecting {
+                selections[position].1.push(groups.len());
+            }
+            let restricted = |direction| {
+                let is_restricted = selecting
+                    .iter()
+                    .any(|position| restricts(policies[*position], direction));
+                is_restricted.then(Vec::new)
+            };
+            let rules = PodRules {
+                ingress: restricted("Ingress"),
+                egress: restricted("Egress"),
+            };
+            groups.push(Group { pods, rules });
+        }
+        selections.retain(|(_, selected)| !selected.is_empty());
         Ok(selections)
     }
 
     /// Adds the traffic that a policy allows to the rules of its pods.
     fn allow(
         &mut self,
-        own: &[&PolicyPod],
         (policy, selected): &Selection<'_>,
-        rules: &mut [PodRules],
+        groups: &mut [Group<'_>],
     ) -> Result<(), OverBudget> {
         if restricts(policy, "Ingress") {
             for rule in policy.ingress.iter().flatten() {
                 let peers = self.clients(rule.from.as_deref())?;
                 for &position in selected {
-                    let allowed = self.allowed(&peers, rule.ports.as_deref(), Some(own[position]))?;
-                    self.budget.keep_rules(&allowed)?;
-                    rules[position].ingress.get_or_insert_default().extend(allowed);
+                    let Group { pods, rules } = &mut groups[position];
+                    let allowed = self.allowed(&peers, rule.ports.as_deref(), Some(pods[0]))?;
+                    self.budget.keep_rules(&allowed, pods.len())?;
+                    rules.ingress.get_or_insert_default().extend(allowed);
                 }
             }
         }
@@ -261,11 +291,9 @@ impl<'w> Evaluation<'w> {
             let peers = self.peers(rule.to.as_deref(), &[])?;
             let allowed = self.allowed(&peers, rule.ports.as_deref(), None)?;
             for &position in selected {
-                self.budget.keep_rules(&allowed)?;
-                rules[position]
-                    .egress
-                    .get_or_insert_default()
-                    .extend_from_slice(&allowed);
+                let Group { pods, rules } = &mut groups[position];
+                self.budget.keep_rules(&allowed, pods.len())?;
+                rules.egress.get_or_insert_default().extend_from_slice(&allowed);
             }
         }
         Ok(())
@@ -410,7 +438,7 @@ impl<'w> Evaluation<'w> {
                         continue;
                     }
                     self.budget.spend(Budget::STEPS_PER_PEER)?;
-                    if seen.insert(std::ptr::from_ref(pod)) {
+                    if peers.len() == 1 || seen.insert(std::ptr::from_ref(pod)) {
                         ranges.extend(pod.ranges());
                         pods.push(pod);
                     }

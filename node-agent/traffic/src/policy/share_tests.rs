@@ -20,7 +20,7 @@ use super::{
     tests::{pod, resolver},
 };
 
-fn policy(namespace: &str, number: usize, ingress: Value, egress: Value) -> (String, NetworkPolicy) {
+fn policy(namespace: &str, number: usize, ingress: Value, egress: Value) -> (String, Arc<NetworkPolicy>) {
     let object = json!({"metadata": {"name": number.to_string(), "namespace": namespace},
         "spec": {"podSelector": {}, "policyTypes": ["Ingress", "Egress"], "ingress": ingress, "egress": egress}});
     (
@@ -35,12 +35,16 @@ fn pods(namespace: &str, subnet: u8, count: usize) -> Vec<PolicyPod> {
     Vec::from_iter((0..count).map(|number| pod(namespace, "web", &address(number), 80)))
 }
 
-fn shares(policies: &BTreeMap<String, NetworkPolicy>, own: &[PolicyPod], others: &[PolicyPod]) -> Shares {
+fn shares(
+    policies: &BTreeMap<String, Arc<NetworkPolicy>>,
+    own: &[PolicyPod],
+    others: &[PolicyPod],
+) -> Shares {
     with_inputs(policies, own, others, |inputs| inputs.rules())
 }
 
 fn with_inputs<T>(
-    policies: &BTreeMap<String, NetworkPolicy>,
+    policies: &BTreeMap<String, Arc<NetworkPolicy>>,
     own: &[PolicyPod],
     others: &[PolicyPod],
     evaluate: impl FnOnce(&RuleInputs<'_>) -> T,

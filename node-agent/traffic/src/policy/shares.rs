@@ -5,6 +5,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
     net::IpAddr,
+    sync::Arc,
 };
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -63,20 +64,16 @@ impl Budget {
         Ok(())
     }
 
-    /// Charges for one pod's copy of these rules.
-    pub fn keep_rules(&mut self, allowed: &[Allow]) -> Result<(), OverBudget> {
+    /// Charges for these rules once for each of `pods`, because the saved rules have a copy for each.
+    pub fn keep_rules(&mut self, allowed: &[Allow], pods: usize) -> Result<(), OverBudget> {
         self.spend(1)?;
-        self.keep(
-            allowed
-                .iter()
-                .map(|allow| kernel_rules(allow) + ranges(allow))
-                .sum(),
-        )
+        let items = allowed.iter().map(|allow| kernel_rules(allow) + ranges(allow));
+        self.keep(items.sum::<usize>().saturating_mul(pods))
     }
 
     /// Fails if the pods have too many packet rules. Pods with equal rules share them in the kernel.
-    pub fn check_kernel_rules(&self, pods: &[PodRules]) -> Result<(), OverBudget> {
-        let lists = pods.iter().flat_map(|rules| [&rules.ingress, &rules.egress]);
+    pub fn check_kernel_rules<'r>(&self, pods: impl Iterator<Item = &'r PodRules>) -> Result<(), OverBudget> {
+        let lists = pods.flat_map(|rules| [&rules.ingress, &rules.egress]);
         let distinct = BTreeSet::from_iter(lists.flatten());
         if distinct.into_iter().flatten().map(kernel_rules).sum::<usize>() > self.kernel_rules {
             return Err(OverBudget);
@@ -128,8 +125,8 @@ fn ranges(allow: &Allow) -> usize {
 /// The rules of one namespace's pods on this node.
 #[derive(Default)]
 pub(super) struct Share {
-    /// The pods that have rules, each with its addresses.
-    pods: Vec<(Vec<IpAddr>, PodRules)>,
+    /// The addresses of the pods that have rules, grouped by the rules that they share.
+    pods: Vec<(Vec<IpAddr>, Arc<PodRules>)>,
     is_closed: bool,
 }
 
@@ -145,7 +142,13 @@ impl Share {
                 *allowed = Vec::new();
             }
         }
-        Self { pods, is_closed }
+        let pods = pods
+            .into_iter()
+            .map(|(addresses, rules)| (addresses, Arc::new(rules)));
+        Self {
+            pods: pods.collect(),
+            is_closed,
+        }
     }
 
     /// Drops the rules of all but these addresses.
@@ -169,14 +172,14 @@ impl Shares {
     pub fn all(&self) -> Rules {
         let pods = self.namespaces.values().flat_map(|share| &share.pods);
         let mut all: Rules = pods
-            .flat_map(|(addresses, rules)| addresses.iter().map(|address| (*address, rules.clone())))
+            .flat_map(|(addresses, rules)| addresses.iter().map(|address| (*address, Arc::clone(rules))))
             .collect();
         // The resolver's own queries leave from the node, so no egress rule applies to them.
-        let ingress = all.remove(&self.resolver).and_then(|rules| rules.ingress);
+        let ingress = all.remove(&self.resolver).and_then(|rules| rules.ingress.clone());
         // Its entry makes the kernel check queries, which is needless while no rule can deny one.
         if ingress.is_some() || all.values().any(|rules| rules.egress.is_some()) {
             let egress = None;
-            all.insert(self.resolver, PodRules { ingress, egress });
+            all.insert(self.resolver, Arc::new(PodRules { ingress, egress }));
         }
         all
     }

@@ -64,7 +64,7 @@ fn rules(spec: Value) -> Rules {
         .into();
     let policy: NetworkPolicy =
         serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "a"}, "spec": spec})).unwrap();
-    let policies: BTreeMap<_, _> = [("a/p".to_owned(), policy)].into();
+    let policies: BTreeMap<_, _> = [("a/p".to_owned(), policy.into())].into();
     let inputs = RuleInputs {
         policies: &policies,
         own: &own,
@@ -223,7 +223,7 @@ fn a_pod_of_two_families_has_its_rules_in_both_and_is_meant_with_both() {
             {"ipBlock": {"cidr": "2001:db8::/126", "except": ["2001:db8::/127"]}}]}]}}))
         .unwrap();
     let rules = RuleInputs {
-        policies: &[("a/p".to_owned(), policy)].into(),
+        policies: &[("a/p".to_owned(), policy.into())].into(),
         own: &pods,
         others: &[],
         namespaces: &BTreeMap::new(),
