@@ -68,6 +68,7 @@ pub use self::{
         trial::{check_container, check_id_map, check_namespaces, check_network},
     },
     log::LogWriter,
+    node::heartbeat::last_heartbeat,
     node::{
         eviction::{EvictionConfig, ThresholdError, Thresholds},
         images::names as image_names,

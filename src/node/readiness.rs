@@ -82,16 +82,13 @@ pub fn wait_for_local_node(
     Ok(())
 }
 
-/// Waits for the next second if the previous agent was still logging in the current one. API timestamps have
-/// whole seconds, so that agent's last heartbeat would pass for the new agent's.
+/// Waits for the next second if the previous agent has reported in the current one. API timestamps have whole
+/// seconds, so that report would pass for the new agent's.
 pub fn outwait_last_heartbeat(paths: &Paths) {
     let since_epoch = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    // Without a log, no agent has run here.
-    let logged = monitor::log_file(paths, "agent")
-        .metadata()
-        .and_then(|log| log.modified());
+    let reported = skiff_node_agent::last_heartbeat(&paths.data.join("agent"));
     let now = since_epoch(SystemTime::now());
-    if logged.is_ok_and(|logged| since_epoch(logged).as_secs() == now.as_secs()) {
+    if reported.is_ok_and(|reported| since_epoch(reported).as_secs() == now.as_secs()) {
         std::thread::sleep(Duration::from_secs(now.as_secs() + 1) - now);
     }
 }

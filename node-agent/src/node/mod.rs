@@ -5,6 +5,7 @@ pub(crate) mod configz;
 mod earlier_releases;
 pub(crate) mod eviction;
 mod extended;
+pub(crate) mod heartbeat;
 pub(crate) mod images;
 mod lease;
 mod network;
@@ -169,11 +170,17 @@ async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkSt
         };
         let machine = tokio::task::spawn_blocking(measure).await.unwrap_or_default();
         let old = sent.as_ref().or(node.status.as_ref());
-        let status = status::status(&reporter, &version, &now_state, old, &machine, Timestamp::now());
+        let now = Timestamp::now();
+        let status = status::status(&reporter, &version, &now_state, old, &machine, now);
         let changed = sent.as_ref().is_none_or(|sent| !status::same(sent, &status));
         let due = reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL);
         let mut wait = MEASURE_INTERVAL;
         if changed || due {
+            let dir = reporter.config.data_dir.clone();
+            let recorded = tokio::task::spawn_blocking(move || heartbeat::record(&dir, now.into()));
+            if let Ok(Err(error)) = recorded.await {
+                debug!(%error, "cannot record the time of the node's status");
+            }
             let body = status::patch(&status, node.status.as_ref());
             match api
                 .patch_status(
