@@ -170,11 +170,11 @@ mod tests {
             std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
         }
         for path in [Path::new("/proc/self/exe"), &script, &second] {
-            let e = executable(path.to_str().unwrap(), &[], Path::new("/")).unwrap_err();
+            let e = executable(path.to_str().unwrap(), &[""; 0], Path::new("/")).unwrap_err();
             assert_eq!(e.kind(), io::ErrorKind::PermissionDenied, "{path:?}");
         }
         std::fs::write(&second, "#!/bin/sh\n").unwrap();
-        executable(second.to_str().unwrap(), &[], Path::new("/")).unwrap();
+        executable(second.to_str().unwrap(), &[""; 0], Path::new("/")).unwrap();
     }
 
     #[test]
