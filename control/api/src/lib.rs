@@ -40,6 +40,7 @@ pub mod keyspace;
 mod listener;
 pub mod members;
 mod metrics;
+mod mounted_objects;
 pub mod oidc;
 mod old_peers;
 mod openapi;

@@ -94,6 +94,9 @@ async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
     if call.info.path == skiff_protocol::endpoints::PATH {
         return crate::endpoints::answer(&app.endpoints, call).await;
     }
+    if call.info.path == skiff_protocol::mounted_objects::PATH {
+        return app.mounted_objects.answer(call).await;
+    }
     if volume_backups::is_ours(&call.info) {
         return volume_backups::answer(app, call).await;
     }

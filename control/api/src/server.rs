@@ -23,7 +23,7 @@ use crate::{
     dialer::Dialer,
     endpoints,
     images::{self, ImageService},
-    listener,
+    listener, mounted_objects,
     oidc::{self, Oidc},
     registry::{self, Registry},
     storage::{Codec, KeyError, Storage, VersionError},
@@ -123,6 +123,7 @@ impl Server {
         let gateway_feed = Arc::default();
         let app = Arc::new(App {
             endpoints: endpoints::Hub::new(storage.clone(), stop.clone()),
+            mounted_objects: mounted_objects::Hub::new(storage.clone(), stop.clone()),
             gateway_feed: Arc::clone(&gateway_feed),
             registry: registry.clone(),
             tokens: TokenCache::default(),
@@ -154,6 +155,7 @@ impl Server {
             timeouts: config.timeouts,
             ready: ready.clone(),
         });
+        tasks.spawn_until_stop(app.mounted_objects.clone().run());
         let mut listeners = Vec::new();
         for listener in config.listen {
             listener.set_nonblocking(true).map_err(StartError::Listen)?;

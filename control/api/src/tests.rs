@@ -15,7 +15,7 @@ const LAYERS: &[&str] = &[
     "app",
     "flow sleep",
     "aggregation",
-    "audit endpoints images token_cache usage watch",
+    "audit endpoints images mounted_objects token_cache usage watch",
     "connection discovery openapi registry table",
     "admission conversion oidc redact",
     "dialer",

@@ -11,6 +11,7 @@ pub mod image;
 pub mod ingress;
 pub mod kubelet;
 pub mod messages;
+pub mod mounted_objects;
 pub mod names;
 pub mod placement;
 pub mod ports;

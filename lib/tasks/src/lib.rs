@@ -9,6 +9,7 @@ mod locks;
 pub mod offload;
 pub mod retention;
 pub mod shares;
+mod token_bucket;
 
 use std::{future::poll_fn, io, os::fd::OwnedFd, sync::Arc, thread};
 
@@ -21,7 +22,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, Span};
 
-pub use self::locks::Locks;
+pub use self::{locks::Locks, token_bucket::TokenBucket};
 
 /// Registers a descriptor with the runtime, so that a task can wait until it is readable.
 ///

@@ -60,7 +60,11 @@ pub(super) fn authorize(
     if volume_backups::is_ours(info) {
         return Ok(());
     }
-    let node_paths = [skiff_protocol::sleep::WAKE_PATH, skiff_protocol::endpoints::PATH];
+    let node_paths = [
+        skiff_protocol::sleep::WAKE_PATH,
+        skiff_protocol::endpoints::PATH,
+        skiff_protocol::mounted_objects::PATH,
+    ];
     if (join::is_renewal(info) || node_paths.contains(&&*info.path)) && own_node.is_some() {
         return Ok(());
     }

@@ -432,7 +432,10 @@ impl Frames {
     }
 
     pub async fn open_with(client: &Client, path: &str, headers: &[(&str, &str)]) -> anyhow::Result<Self> {
-        let response = client.open("GET", path, headers, "").await?;
+        Self::from_response(client.open("GET", path, headers, "").await?)
+    }
+
+    pub fn from_response(response: http::Response<hyper::body::Incoming>) -> anyhow::Result<Self> {
         anyhow::ensure!(response.status() == 200, "{}", response.status());
         let encoding = response.headers().get("content-encoding");
         Ok(Self {

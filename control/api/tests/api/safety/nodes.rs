@@ -58,6 +58,62 @@ async fn a_node_sees_every_change_of_itself_and_only_those_of_peers_that_it_need
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_hears_of_changes_only_to_the_objects_that_its_pods_use() -> anyhow::Result<()> {
+    use skiff_protocol::mounted_objects::{ABSENT, MAX_OBJECTS, PATH};
+
+    let (cluster, admin) = cluster().await?;
+    let node = node(&cluster)?;
+    for (name, on) in [("mine", "n1"), ("brief", "n1"), ("foreign", "n2")] {
+        let mut pod = pod(name, on);
+        pod["spec"]["volumes"] = json!([{"name": "s", "secret": {"secretName": name}},
+            {"name": "m", "projected": {"sources": [{"configMap": {"name": name, "optional": true}}]}}]);
+        create(&admin, &format!("{DEFAULT}/pods"), pod).await?;
+    }
+    let object = |kind: &str, name: &str| json!({"kind": kind, "namespace": "default", "name": name});
+    let secrets = format!("{DEFAULT}/secrets");
+    let maps = format!("{DEFAULT}/configmaps");
+    let secret = create(&admin, &secrets, named("mine")).await?;
+    let revision: u64 = secret["metadata"]["resourceVersion"].as_str().unwrap().parse()?;
+    create(&admin, &secrets, named("foreign")).await?;
+    let subscribe = async |revision: u64| {
+        let body = json!([
+            [object("Secret", "mine"), revision],
+            [object("Secret", "foreign"), ABSENT],
+            [object("ConfigMap", "mine"), ABSENT],
+            [object("ConfigMap", "brief"), ABSENT],
+            [object("ConfigMap", "foreign"), ABSENT],
+        ]);
+        Frames::from_response(node.open("POST", PATH, &[], body.to_string()).await?)
+    };
+    // A restore leaves a node with a revision that is later than the stored one.
+    let mut replaced = subscribe(revision + 1000).await?;
+    assert_eq!(replaced.next().await?, Some(json!([object("Secret", "mine")])));
+    let mut lines = subscribe(revision).await?;
+    assert_eq!(replaced.next().await?, None);
+    assert_eq!(lines.next().await?, Some(json!([])));
+
+    let now = json!({"gracePeriodSeconds": 0});
+    assert_eq!(
+        admin.delete(&format!("{DEFAULT}/pods/brief"), &now).await?.code,
+        200
+    );
+    for name in ["foreign", "brief", "mine"] {
+        create(&admin, &maps, named(name)).await?;
+    }
+    assert_eq!(lines.next().await?, Some(json!([object("ConfigMap", "mine")])));
+    for name in ["foreign", "mine"] {
+        assert_eq!(admin.delete(&format!("{secrets}/{name}"), &now).await?.code, 200);
+    }
+    assert_eq!(lines.next().await?, Some(json!([object("Secret", "mine")])));
+
+    assert_eq!(admin.post(PATH, &json!([])).await?.code, 403);
+    let too_many = json!(vec![(object("Secret", "mine"), ABSENT); MAX_OBJECTS + 1]);
+    assert_eq!(node.post(PATH, &too_many).await?.code, 400);
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_reads_only_the_volumes_of_its_pods() -> anyhow::Result<()> {
     let (cluster, admin) = cluster().await?;
     let node = node(&cluster)?;
