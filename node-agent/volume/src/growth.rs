@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::{Client, client::Body};
 use serde_json::json;
 use skiff_growth::{Meter, Scenario, sample};
-use skiff_pod_spec::{PodDirs, downward::Facts, pod};
+use skiff_pod_spec::{PodDirs, downward::Facts};
 use skiff_tasks::Tasks;
 
 use crate::{
@@ -45,7 +45,7 @@ fn list_files(objects: &skiff_growth::Objects, meter: &mut Meter) {
     let cache = Objects::start(Client::new(server, ""), &tasks);
     let reader = Reader {
         objects: &cache,
-        namespace: pod::namespace(&pod),
+        pod: &pod,
         freshness: Freshness::Since(tokio::time::Instant::now()),
     };
     let volumes = pod.spec.as_ref().unwrap().volumes.as_deref().unwrap();

@@ -106,6 +106,8 @@ impl Volumes {
             node,
             puller,
         });
+        let changes = objects::changes::follow(Arc::clone(&context.objects));
+        tasks.spawn_essential("mounted objects", changes);
         tasks.spawn_essential("volumes", provisioned::monitor::run(Arc::clone(&context)));
         Self(context)
     }

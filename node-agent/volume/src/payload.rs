@@ -12,6 +12,7 @@ use skiff_pod_spec::{
     downward,
     pod::{name, namespace, uid},
 };
+use skiff_protocol::mounted_objects::{Kind, Object};
 
 use crate::{
     atomic::Files,
@@ -48,7 +49,7 @@ pub(super) async fn collect(
 ) -> Result<(Files, usize), Error> {
     let reader = Reader {
         objects: &context.objects,
-        namespace: namespace(pod),
+        pod,
         freshness,
     };
     let credential = |index, source, defaults| credential(context, pod, volume, index, source, defaults);
@@ -142,16 +143,10 @@ fn sole_user(pod: &Pod) -> Option<u32> {
         .then(|| first.try_into().ok())?
 }
 
-#[derive(Clone, Copy)]
-enum Kind {
-    ConfigMap,
-    Secret,
-}
-
 /// Reads the objects of one pod's volumes.
 pub(super) struct Reader<'a> {
     pub objects: &'a Objects,
-    pub namespace: &'a str,
+    pub pod: &'a Pod,
     pub freshness: Freshness,
 }
 
@@ -223,7 +218,7 @@ impl Reader<'_> {
         } else if let Some(part) = &source.cluster_trust_bundle {
             let data = self
                 .objects
-                .get(Source::TrustBundles(part.clone()), self.freshness);
+                .get(uid(self.pod), Source::TrustBundles(part.clone()), self.freshness);
             defaults = defaults.with(None, part.user);
             Content::AllKeys(data.await?.unwrap_or_default())
         } else if *source == VolumeProjection::default() {
@@ -242,12 +237,18 @@ impl Reader<'_> {
         optional: Option<bool>,
     ) -> Result<Content<'v>, Error> {
         let is_optional = optional == Some(true);
-        let (kind, source) = match (kind, self.namespace.to_owned(), name.to_owned()) {
-            (Kind::ConfigMap, namespace, name) => ("configmap", Source::ConfigMap { namespace, name }),
-            (Kind::Secret, namespace, name) => ("secret", Source::Secret { namespace, name }),
+        let namespace = namespace(self.pod);
+        let source = Source::Object(Object {
+            kind,
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+        });
+        let kind = match kind {
+            Kind::ConfigMap => "configmap",
+            Kind::Secret => "secret",
         };
         match (
-            self.objects.get(source, self.freshness).await?,
+            self.objects.get(uid(self.pod), source, self.freshness).await?,
             items.unwrap_or_default(),
         ) {
             (Some(data), []) => Ok(Content::AllKeys(data)),
@@ -255,7 +256,7 @@ impl Reader<'_> {
                 data,
                 items,
                 is_optional,
-                object: format!("{kind} {}/{name}", self.namespace),
+                object: format!("{kind} {namespace}/{name}"),
             }),
             (None, _) if is_optional => Ok(Content::AllKeys(Arc::default())),
             (None, _) => Err(Error::NotFound {

@@ -1,11 +1,22 @@
 //! Volumes whose files come from API objects: configMap, secret, downwardAPI and projected.
 
-use std::{fs, sync::Arc, time::Duration};
+use std::{
+    fs,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use k8s_openapi::api::core::v1::{Pod, Volume};
-use skiff_pod_spec::{dirs::SCRATCH, pod::uid};
+use skiff_pod_spec::{
+    dirs::SCRATCH,
+    pod::{namespace, uid},
+};
 use skiff_support::chain;
-use skiff_tasks::offload::on_path;
+use skiff_tasks::{
+    TokenBucket,
+    offload::on_path,
+    shares::{Limiter, Limits},
+};
 use tokio::{sync::watch, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument as _, debug, warn};
@@ -22,8 +33,20 @@ use crate::{
     plugin::{ReadyVolume, Request},
 };
 
-/// The pause after a requested update. It bounds the API requests that a pod causes by changing all the time.
-const WAKE_INTERVAL: Duration = Duration::from_millis(500);
+/// The steady time between two updates of a pod. It bounds the API requests and the writes of a pod that
+/// changes all the time, or whose objects do.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
+/// A pod that was quiet gets ten updates without a pause.
+const UPDATE_BURST: Duration = UPDATE_INTERVAL.saturating_mul(10);
+
+/// The permits for rewriting volumes, by namespace. One change can wake all pods of the node, which must not
+/// take all of the agent's blocking threads.
+static WRITES: LazyLock<Limiter> = LazyLock::new(|| {
+    Limiter::new(Limits {
+        total: usize::MAX,
+        per_tenant: 4,
+    })
+});
 
 pub(super) async fn set_up(request: &Request<'_>) -> Result<ReadyVolume, Error> {
     let path = request.scratch_dir();
@@ -74,22 +97,27 @@ impl Refresher {
         payload_volumes(&latest()).next()?;
         let (wake, mut woken) = watch::channel(Instant::now());
         let context = Arc::clone(context);
+        let changes = context.objects.changes_for(uid(&latest()));
         let refresh = async move {
+            let mut bucket = TokenBucket::new(UPDATE_BURST);
             // The tick outlives each round, so that one which falls into a requested update is not lost.
             let mut tick = std::pin::pin!(context.objects.tick());
             loop {
                 let freshness = tokio::select! {
                     () = &mut tick => {
                         tick.set(context.objects.tick());
-                        Freshness::LastTick
+                        Freshness::Cached
                     }
+                    () = changes.notified() => Freshness::Cached,
                     Ok(()) = woken.changed() => Freshness::Since(*woken.borrow_and_update()),
                 };
                 let pod = latest();
                 // Boxed, so that the task is small while it waits.
                 Box::pin(update(&context, &pod, freshness)).await;
-                if matches!(freshness, Freshness::Since(_)) {
-                    tokio::time::sleep(WAKE_INTERVAL).await;
+                bucket.spend(UPDATE_INTERVAL);
+                let delay = bucket.delay();
+                if !delay.is_zero() {
+                    tokio::time::sleep(delay).await;
                 }
             }
         };
@@ -115,6 +143,7 @@ async fn update(context: &Context, pod: &Pod, freshness: Freshness) {
             Ok((files, bytes)) => {
                 let dir = path.clone();
                 let group = fs_group(pod);
+                let _permit = WRITES.acquire(namespace(pod)).await;
                 // The write runs in the pod's lane, because two writes at once would delete each other's
                 // directory.
                 match on_path(&dirs.data, move || atomic::write(&dir, &files, group)).await {

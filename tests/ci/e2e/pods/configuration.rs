@@ -1,11 +1,9 @@
 //! A pod's inputs: environment, volumes, tokens.
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
 use serde_json::json;
 use skiff_objects::PodFacts as _;
-use skiff_tests::{Cluster, User, eventually, eventually_after, pod, shell_pod};
+use skiff_tests::{Cluster, User, eventually, pod, shell_pod};
 
 use crate::{has, same};
 
@@ -156,7 +154,11 @@ fn a_changed_config_map_reaches_the_volume(cluster: &Cluster) -> Result<()> {
     let map = |value: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}, "data": {"key": value}});
     let mut object = shell_pod("p", &cluster.image("v1")?, "sleep 1000");
     let note = json!({"path": "note", "fieldRef": {"fieldPath": "metadata.annotations['note']"}});
-    let sources = json!([{"configMap": {"name": "m"}}, {"downwardAPI": {"items": [note]}}]);
+    let sources = json!([
+        {"configMap": {"name": "m"}},
+        {"secret": {"name": "s", "optional": true}},
+        {"downwardAPI": {"items": [note]}},
+    ]);
     object["spec"]["volumes"] = json!([{"name": "map", "projected": {"sources": sources}}]);
     object["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "map", "mountPath": "/map"}]);
     ns.apply(&[map("old"), object])?;
@@ -171,10 +173,18 @@ fn a_changed_config_map_reaches_the_volume(cluster: &Cluster) -> Result<()> {
     })?;
     same(ns.exec("p", None, &["cat", "/map/key"])?.as_str(), "annotated")?;
     ns.apply(&[map("new")])?;
-    // The agent polls ConfigMaps once a minute.
-    eventually_after(Duration::from_secs(60), "the new value", || {
-        same(ns.exec("p", None, &["cat", "/map/key"])?.as_str(), "new")
-    })
+    let shows = |path: &str, value: &str| {
+        eventually(value, || {
+            same(ns.exec("p", None, &["cat", path])?.as_str(), value)
+        })
+    };
+    shows("/map/key", "new")?;
+    ns.kubectl("create secret generic s --from-literal late=created")
+        .succeeds()?;
+    shows("/map/late", "created")?;
+    ns.kubectl("delete configmap m").succeeds()?;
+    ns.apply(&[map("recreated")])?;
+    shows("/map/key", "recreated")
 }
 
 fn a_pod_has_a_token_and_reaches_the_api(cluster: &Cluster) -> Result<()> {
