@@ -12,6 +12,8 @@ pub mod dialogs;
 mod events;
 mod faults;
 mod frame;
+#[cfg(test)]
+mod growth;
 mod kinds;
 mod map;
 mod node;

@@ -299,7 +299,10 @@ mod tests {
             json!({"a": "1", "b": ""}),
             json!({"b": "1"}),
         ];
-        let expression = |operator, values: &[&str]| json!({"matchExpressions": [{"key": "a", "operator": operator, "values": values}]});
+        let expression = |operator, values: &[&str]| {
+            let expression = json!({"key": "a", "operator": operator, "values": values});
+            json!({"matchExpressions": [expression]})
+        };
         let mut selectors = vec![
             json!(null),
             expression("In", &["1", "2", "1"]),
