@@ -137,7 +137,8 @@ impl ImageStore {
         Ok(())
     }
 
-    async fn save_blob(&self, chunks: Chunks, blob: &Blob) -> io::Result<()> {
+    /// Verifies and stores a blob of cluster images.
+    pub async fn save_blob(&self, chunks: Chunks, blob: &Blob) -> io::Result<()> {
         let writer = self.on_disk(Self::create_blob).await?;
         // A node that sends more than the blob's size is cut off, and what it has sent fails the digest.
         let size = blob.size;

@@ -9,7 +9,7 @@ use skiff_support::remedy;
 use tokio::task::spawn_blocking;
 
 use super::{
-    push::{self, MissingBlob},
+    push::{self, MissingBlob, OwnNode},
     remote::{self, Remote},
     source::Source,
     target::Target,
@@ -22,7 +22,7 @@ use crate::{
 
 /// Imports an archive. Its blobs are sent while it is unpacked. Names are set last, so that a bad archive or
 /// a refused push changes no tag.
-pub async fn run(target: &Target, source: Source, name: Option<&str>) -> Result<()> {
+pub async fn run(target: &Target, own: Option<OwnNode>, source: Source, name: Option<&str>) -> Result<()> {
     let name = name.map(str::to_owned).or(source.name.clone());
     let count_replaced = || target.store.as_ref().map_or(Ok(0), ImageStore::count_dangling);
     let replaced_before = count_replaced()?;
@@ -41,8 +41,14 @@ pub async fn run(target: &Target, source: Source, name: Option<&str>) -> Result<
     let archive = Arc::new(progress::show("importing", &progress, read).await??);
     let push_progress = Progress::default();
     // If the unpacking fails, this task ends with the command's runtime.
-    let start_sending =
-        |remote: &Remote| tokio::spawn(send_blobs(remote.clone(), archive.clone(), push_progress.clone()));
+    let start_sending = |remote: &Remote| {
+        tokio::spawn(send_blobs(
+            remote.clone(),
+            own.clone(),
+            archive.clone(),
+            push_progress.clone(),
+        ))
+    };
     // On a disk that is nearly full, the layers come first: a node refuses a blob that would take its
     // reserve, and the image can then stay on this machine.
     let sending = match (&target.remote, &target.store) {
@@ -119,12 +125,13 @@ pub fn check_name(base: &std::path::Path, name: &str) -> Result<()> {
 /// Sends the blobs of an archive's images. Returns each image with the bytes that were sent for it.
 async fn send_blobs(
     remote: Remote,
+    own: Option<OwnNode>,
     archive: Arc<Archive>,
     progress: Progress,
 ) -> Result<Vec<(Upload, Result<u64>)>> {
     let mut images = Vec::new();
     for upload in spawn_blocking(move || archive.uploads()).await?? {
-        let sent = push::send_blobs(&remote, &upload, &progress).await;
+        let sent = push::send_blobs(&remote, own.as_ref(), &upload, &progress).await;
         images.push((upload, sent));
     }
     Ok(images)
@@ -188,9 +195,10 @@ mod tests {
     /// The length of the test's layer. Its bytes are zeros, which make an empty tar archive.
     const LAYER_BYTES: usize = 5 << 20;
 
-    /// Imports an image into a store, and into a cluster that accepts everything. Returns the result, and the
-    /// path and body length of each request.
-    async fn import(diff_id: &[u8]) -> (Result<()>, Vec<(String, usize)>) {
+    /// Imports an image into the store of the node `here`, and into a cluster that accepts everything. The
+    /// cluster gives uploads to `holder`, and finds the blobs below the folder `holder_dir`. Returns the
+    /// result, and the path and body length of each request.
+    async fn import(diff_id: &[u8], holder: &str, holder_dir: &str) -> (Result<()>, Vec<(String, usize)>) {
         let dir = tempfile::tempdir().unwrap();
         let diff_id = format!("sha256:{}", hex::encode(diff_id));
         let config = json!({"rootfs": {"type": "layers", "diff_ids": [diff_id]}});
@@ -200,13 +208,20 @@ mod tests {
         fs::write(dir.path().join("layer"), vec![0; LAYER_BYTES]).unwrap();
         let requests = Arc::new(Mutex::new(Vec::new()));
         let log = requests.clone();
+        let location = format!("/upload.{holder}");
+        let blobs = dir.path().join(holder_dir).join("blobs/pushed");
         let server = tower::service_fn(move |request: Request<Body>| {
             let log = log.clone();
+            let path = request.uri().path().to_owned();
+            let mut response = Response::builder().header(header::LOCATION, &location);
+            if let Some((_, hex)) = path.split_once("sha256:")
+                && let Ok(blob) = blobs.join(hex).metadata()
+            {
+                response = response.header(header::CONTENT_LENGTH, blob.len());
+            }
             async move {
-                let path = request.uri().path().to_owned();
                 let length = request.into_body().collect_bytes().await?.len();
                 log.lock().unwrap().push((path, length));
-                let response = Response::builder().header(header::LOCATION, "/upload");
                 anyhow::Ok(response.header(NODES_HEADER, "node").body(Body::empty())?)
             }
         });
@@ -215,32 +230,40 @@ mod tests {
             is_temporary: true,
             ..Default::default()
         });
+        let own = OwnNode {
+            name: "here".into(),
+            store: store.unwrap(),
+        };
         let target = Target {
             remote: Ok(Remote {
                 client: Client::new(server, ""),
                 config: Config::new("https://cluster.test".parse().unwrap()),
             }),
-            store: Some(store.unwrap()),
+            store: Some(own.store.clone()),
             is_server: true,
         };
-        let imported = run(&target, Source::open(dir.path(), None).unwrap(), None).await;
+        let imported = run(&target, Some(own), Source::open(dir.path(), None).unwrap(), None).await;
         let requests = requests.lock().unwrap().clone();
         (imported, requests)
     }
 
     #[tokio::test]
-    async fn a_blob_is_sent_in_one_request_and_the_name_last() {
-        let (imported, requests) = import(&Sha256::digest(vec![0; LAYER_BYTES])).await;
-        imported.unwrap();
-        assert!(requests.contains(&("/upload".into(), LAYER_BYTES)));
-        // The layer and the config each take a check, a start and an upload.
-        assert_eq!(requests.len(), 7);
-        assert!(requests[6].0.ends_with("/manifests/1"));
+    async fn a_blob_is_sent_unless_its_holder_finds_it_in_this_store() {
+        let diff_id = Sha256::digest(vec![0; LAYER_BYTES]);
+        for (holder, holder_dir, copies) in
+            [("here", "store", 0), ("here", "other", 1), ("there", "other", 1)]
+        {
+            let (imported, requests) = import(&diff_id, holder, holder_dir).await;
+            imported.unwrap();
+            let sent: usize = requests.iter().map(|(_, length)| length).sum();
+            assert_eq!(sent / LAYER_BYTES, copies, "{holder} {holder_dir}");
+            assert!(requests.last().unwrap().0.ends_with("/manifests/1"));
+        }
     }
 
     #[tokio::test]
     async fn an_archive_that_fails_to_unpack_gets_no_name_in_the_cluster() {
-        let (imported, requests) = import(&[0; 32]).await;
+        let (imported, requests) = import(&[0; 32], "there", "other").await;
         assert!(error_chain(&imported.unwrap_err()).contains("its content has the digest"));
         assert!(!requests.iter().any(|(path, _)| path.contains("/manifests/")));
     }

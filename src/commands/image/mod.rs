@@ -19,6 +19,7 @@ use skiff_protocol::image::{Listed, Usage};
 
 pub use self::target::open_store;
 use self::{
+    push::OwnNode,
     remote::Remote,
     source::Source,
     target::{Scope, Target},
@@ -56,7 +57,10 @@ pub fn run(choice: &Choice, args: &ImageArgs, given: &GivenSettings) -> Result<(
             }
             // The engine is started first, because it needs the user's own namespaces.
             let source = Source::open(source, *from)?;
-            scope.with_target(async |target| import::run(target, source, name.as_deref()).await)
+            scope.with_target(async |target| {
+                let own = own_node(target, paths);
+                import::run(target, own, source, name.as_deref()).await
+            })
         }
         ImageCommand::Pull { reference } => {
             ensure!(
@@ -91,6 +95,14 @@ pub fn run(choice: &Choice, args: &ImageArgs, given: &GivenSettings) -> Result<(
         }
         ImageCommand::Prune { all } => scope.with_target(async |target| prune(target, paths, *all).await),
     }
+}
+
+/// Returns this machine's node. An import does not depend on it, so unreadable credentials give `None`.
+fn own_node(target: &Target, paths: &Paths) -> Option<OwnNode> {
+    Some(OwnNode {
+        store: target.store.clone()?,
+        name: NodeCredentials::load(paths).ok()??.node,
+    })
 }
 
 async fn list(target: &Target, paths: &Paths, is_local: bool) -> Result<()> {

@@ -1,26 +1,39 @@
 //! Pushes the images of an archive to the cluster: first their blobs, and then their manifests and names.
 
-use std::future::ready;
+use std::io::Read as _;
 
 use anyhow::{Context as _, Result, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use http::{Method, Request, Response, header};
-use http_body_util::StreamBody;
-use hyper::body::Frame;
-use kube::{Client, client::Body};
-use skiff_image::{Progress, Section, Upload};
-use skiff_protocol::image::{NODES_HEADER, REGISTRY, repository};
+use http::{Method, header};
+use kube::client::Body;
+use skiff_image::{ImageStore, Progress, Section, Upload};
+use skiff_protocol::image::{Blob, NODES_HEADER, REGISTRY, repository};
 
 use super::remote::{Remote, manifest_path};
 
+/// The most bytes in one request. A server that refuses an upload closes the connection, and a client that is
+/// still writing a long body then sees a broken pipe instead of the reason.
+const CHUNK_BYTES: u64 = 4 << 20;
 const PARALLEL_BLOBS: usize = 4;
 
 #[derive(Debug, thiserror::Error)]
 #[error("neither the archive nor the cluster has {0}")]
 pub struct MissingBlob(String);
 
+/// The node of this machine.
+#[derive(Clone)]
+pub struct OwnNode {
+    pub name: String,
+    pub store: ImageStore,
+}
+
 /// Sends the blobs that the cluster lacks, and returns their bytes. This changes no image of the cluster.
-pub async fn send_blobs(remote: &Remote, upload: &Upload, progress: &Progress) -> Result<u64> {
+pub async fn send_blobs(
+    remote: &Remote,
+    own: Option<&OwnNode>,
+    upload: &Upload,
+    progress: &Progress,
+) -> Result<u64> {
     ensure!(
         upload.is_verifiable(),
         "the cluster takes only SHA-256 digests that match the content"
@@ -41,7 +54,7 @@ pub async fn send_blobs(remote: &Remote, upload: &Upload, progress: &Progress) -
         match (file, size) {
             (Some(file), size) if size != Some(file.length()) => {
                 total += file.length();
-                sends.push(send_blob(remote, &blobs, digest, file.clone(), progress));
+                sends.push(send_blob(remote, own, &blobs, digest, file.clone(), progress));
             }
             (None, None) => return Err(MissingBlob(digest.clone()).into()),
             _ => {}
@@ -87,40 +100,53 @@ async fn stored_size(remote: &Remote, blobs: &str, digest: &str) -> Option<u64> 
     length.to_str().ok()?.parse().ok()
 }
 
-/// Sends a blob in one request, so that its bytes never wait for a round trip.
+/// Sends a blob. If the server has allowed the upload and chosen this machine's node, the blob is saved in
+/// that node's store instead, which spares it two encrypted connections.
 async fn send_blob(
     remote: &Remote,
+    own: Option<&OwnNode>,
     blobs: &str,
     digest: &str,
-    file: Section,
+    mut file: Section,
     progress: &Progress,
 ) -> Result<()> {
-    let started = remote
-        .send(Method::POST, &format!("{blobs}/uploads/"), Body::empty())
-        .await?;
-    let location = started
-        .headers()
-        .get(header::LOCATION)
-        .context("the upload has no location")?
-        .to_str()?;
-    let body = streamed(file, progress.clone()).await?;
+    let mut location = start_upload(remote, blobs).await?;
+    // A location ends with a dot and the name of the node that takes the upload.
+    if let Some(own) = own
+        && location.ends_with(&format!(".{}", own.name))
+    {
+        // An upload that is not deleted expires.
+        let _ = remote.send(Method::DELETE, &location, Body::empty()).await;
+        let blob = Blob {
+            digest: digest.into(),
+            size: file.length(),
+        };
+        let progress = progress.clone();
+        let chunks = file.clone().chunks();
+        let chunks = chunks.inspect_ok(move |chunk| progress.advance(chunk.len() as u64));
+        let saved = own.store.save_blob(chunks.boxed(), &blob).await;
+        // The name may be that of another machine. After a failure, the node's refusal gives the reason.
+        if saved.is_ok() && stored_size(remote, blobs, digest).await == Some(blob.size) {
+            return Ok(());
+        }
+        location = start_upload(remote, blobs).await?;
+    }
+    while file.length() > 0 {
+        let mut chunk = vec![0; CHUNK_BYTES.min(file.length()) as usize];
+        file.read_exact(&mut chunk)?;
+        progress.advance(chunk.len() as u64);
+        remote.send(Method::PATCH, &location, chunk.into()).await?;
+    }
     remote
-        .send(Method::PUT, &format!("{location}?digest={digest}"), body)
+        .send(Method::PUT, &format!("{location}?digest={digest}"), Body::empty())
         .await
         .map(drop)
 }
 
-/// Returns a request body that reads the file while it is sent. kube makes a streaming [`Body`] only from a
-/// response, so the stream passes through a client whose one answer it is.
-async fn streamed(file: Section, progress: Progress) -> Result<Body> {
-    let answer = tower::service_fn(move |_| {
-        let progress = progress.clone();
-        let frames = file.clone().chunks().map_ok(move |chunk| {
-            progress.advance(chunk.len() as u64);
-            Frame::data(chunk)
-        });
-        ready(anyhow::Ok(Response::new(StreamBody::new(frames))))
-    });
-    let response = Client::new(answer, "").send(Request::new(Body::empty())).await?;
-    Ok(response.into_body())
+/// Starts an upload, and returns its location.
+async fn start_upload(remote: &Remote, blobs: &str) -> Result<String> {
+    let path = format!("{blobs}/uploads/");
+    let started = remote.send(Method::POST, &path, Body::empty()).await?;
+    let location = started.headers().get(header::LOCATION);
+    Ok(location.context("the upload has no location")?.to_str()?.into())
 }
