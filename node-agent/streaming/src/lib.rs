@@ -12,6 +12,7 @@
 //! WebSocket (`v5.channel.k8s.io` … `channel.k8s.io`, base64 forms, `v2.portforward.k8s.io`) and SPDY/3.1 end
 //! here.
 
+mod input;
 mod logs;
 pub mod monitoring;
 mod portforward;

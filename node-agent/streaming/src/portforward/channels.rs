@@ -11,6 +11,7 @@ use tokio_tungstenite::tungstenite::Message;
 use super::Pod;
 use crate::{
     NodeError,
+    input::enqueue,
     query::Query,
     remote::{
         spawn_upgraded,
@@ -71,7 +72,7 @@ async fn serve(socket: Socket, protocol: Protocol, ports: &[u16], pod: &Pod) {
                 && let Some(input) = inputs.get(usize::from(channel / 2))
             {
                 // A port whose connection has ended takes no more.
-                let _ = input.send(bytes).await;
+                let _ = enqueue(input, &bytes, std::convert::identity).await;
             }
         }
     };

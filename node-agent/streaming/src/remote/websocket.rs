@@ -25,6 +25,7 @@ use tokio_tungstenite::{
 use super::{Channel, Input, Outcome, Output, run, size, switching};
 use crate::{
     ExecRequest, NodeError, Session,
+    input::enqueue,
     response::{Body, bad_request},
 };
 
@@ -147,9 +148,13 @@ pub async fn serve(socket: Socket, protocol: Protocol, wanted: ExecRequest, sess
             let Some((channel, bytes)) = unwrap(protocol, message) else {
                 continue;
             };
+            // Input after the process has exited is discarded, but still read, so that the client can close
+            // the connection cleanly.
             let input = match channel {
-                0 if bytes.is_empty() => continue,
-                0 => Input::Stdin(bytes),
+                0 => {
+                    let _ = enqueue(&sender, &bytes, Input::Stdin).await;
+                    continue;
+                }
                 4 => match size(&bytes) {
                     Some(input) => input,
                     None => continue,
@@ -157,8 +162,6 @@ pub async fn serve(socket: Socket, protocol: Protocol, wanted: ExecRequest, sess
                 255 if protocol.has_close() && bytes.first() == Some(&0) => Input::StdinEnd,
                 _ => continue,
             };
-            // Input after the process has exited is discarded, but still read, so that the client can close
-            // the connection cleanly.
             let _ = sender.send(input).await;
         }
     });

@@ -5,7 +5,7 @@
 mod frame;
 mod headers;
 
-use std::{collections::HashMap, io, sync::Arc};
+use std::{collections::HashMap, convert::identity, io, sync::Arc};
 
 use bytes::Bytes;
 use tokio::{
@@ -21,6 +21,8 @@ use tracing::Instrument as _;
 pub use frame::MAX_FRAME;
 use frame::{Frame, MAX_DATA};
 use headers::{Compressor, Decompressor};
+
+use crate::input::enqueue;
 
 /// Frames of one stream that wait to be read.
 const QUEUE: usize = 32;
@@ -195,8 +197,8 @@ async fn read_frames(
             }
             Frame::Data { id, fin, bytes } => {
                 let gone = match open.get(&id) {
-                    Some(stream) if !bytes.is_empty() => stream.send(bytes).await.is_err(),
-                    _ => false,
+                    Some(stream) => enqueue(stream, &bytes, identity).await.is_err(),
+                    None => false,
                 };
                 if fin || gone {
                     open.remove(&id);
