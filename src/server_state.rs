@@ -2,7 +2,7 @@
 //! server starts while a mark exists.
 
 use std::{
-    fs::{self, File, TryLockError},
+    fs::{self, File},
     path::Path,
     time::Duration,
 };
@@ -33,14 +33,6 @@ pub fn try_lock(paths: &Paths, timeout: Duration) -> Result<Option<File>> {
     let path = paths.server_lock();
     let file = skiff_support::open_private(&path).with_context(|| format!("open {path:?}"))?;
     process::lock(file, timeout).with_context(|| format!("lock {path:?}"))
-}
-
-/// Whether a running server is known to have the store open. Opening the store tells that for certain, but
-/// first waits for the holder of its lock to exit.
-pub fn has_store_open(paths: &Paths) -> bool {
-    let is_held = |lock: File| matches!(lock.try_lock(), Err(TryLockError::WouldBlock));
-    process::running(&paths.run, "server").any(|server| !server.is_dying())
-        && File::open(paths.data.join("store/LOCK")).is_ok_and(is_held)
 }
 
 /// Fails while a reset or a restore is interrupted.
@@ -129,20 +121,6 @@ pub fn file_argument(file: &Path) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_store_is_known_to_be_open_only_while_a_server_runs_and_its_lock_is_held() {
-        let dir = tempfile::tempdir().unwrap();
-        let paths = Paths::new(dir.path().into(), dir.path().into());
-        fs::create_dir(dir.path().join("store")).unwrap();
-        let lock = File::create(dir.path().join("store/LOCK")).unwrap();
-        lock.lock().unwrap();
-        assert!(!has_store_open(&paths), "the holder may be exiting");
-        process::register(&paths.run, "server").unwrap();
-        assert!(has_store_open(&paths));
-        lock.unlock().unwrap();
-        assert!(!has_store_open(&paths), "the server has not opened it");
-    }
 
     #[test]
     fn a_restore_replaces_only_a_store_that_an_interrupted_one_has_written() {

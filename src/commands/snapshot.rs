@@ -140,8 +140,8 @@ fn save(file: &Path, write: impl FnOnce(&mut File) -> Result<()>) -> Result<Summ
 /// Opens the most advanced store of the servers on this machine, including entries that are only in its log;
 /// `None` while a server has its store open, or serves.
 pub(super) fn stopped(paths: &Paths) -> Result<Option<Offline>> {
-    let is_open = |node: &Node| server_state::has_store_open(&node.paths);
-    if crate::topology::serving_server(paths)?.is_some() || Node::all(paths).iter().any(is_open) {
+    // Opening the store first waits for the holder of its lock, which may be a server that is stopping.
+    if crate::topology::serving_server(paths)?.is_some() || kubeconfig::is_own_server_ready(paths) {
         return Ok(None);
     }
     let mut stores = Vec::new();

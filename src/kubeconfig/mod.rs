@@ -305,6 +305,16 @@ impl AdminKubeconfig {
     }
 }
 
+/// Whether this machine's server is known to run and to be ready.
+pub fn is_own_server_ready(paths: &Paths) -> bool {
+    let probe = || {
+        let kubeconfig = Kubeconfig::from_yaml(&read(paths).ok()?).ok()?;
+        let probe = is_ready(&kubeconfig, &kubeconfig.contexts.first()?.name);
+        Some(executor::runtime().ok()?.block_on(probe))
+    };
+    crate::process::running(&paths.run, "server").next().is_some() && probe() == Some(true)
+}
+
 async fn is_ready(kubeconfig: &Kubeconfig, context: &str) -> bool {
     let asked = async {
         let config = config(kubeconfig, context).await?;
