@@ -86,7 +86,9 @@ pub fn wait_for_local_node(
 /// seconds, so that report would pass for the new agent's.
 pub fn outwait_last_heartbeat(paths: &Paths) {
     let since_epoch = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let reported = skiff_node_agent::last_heartbeat(&paths.data.join("agent"));
+    // An agent that left no record may have reported for as long as it logged. Without a log, none has run.
+    let logged = |_| monitor::log_file(paths, "agent").metadata()?.modified();
+    let reported = skiff_node_agent::last_heartbeat(&paths.data.join("agent")).or_else(logged);
     let now = since_epoch(SystemTime::now());
     if reported.is_ok_and(|reported| since_epoch(reported).as_secs() == now.as_secs()) {
         std::thread::sleep(Duration::from_secs(now.as_secs() + 1) - now);

@@ -55,6 +55,8 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long a starting agent leaves its Node ready without a network and its first lists.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// The longest time for which a stalled disk holds a status back.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The sources of the Node's status.
 pub(crate) struct Reporter {
@@ -178,7 +180,7 @@ async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkSt
         if changed || due {
             let dir = reporter.config.data_dir.clone();
             let recorded = tokio::task::spawn_blocking(move || heartbeat::record(&dir, now.into()));
-            if let Ok(Err(error)) = recorded.await {
+            if let Ok(Ok(Err(error))) = tokio::time::timeout(RECORD_TIMEOUT, recorded).await {
                 debug!(%error, "cannot record the time of the node's status");
             }
             let body = status::patch(&status, node.status.as_ref());
