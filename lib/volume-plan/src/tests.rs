@@ -1,7 +1,7 @@
 //! The cases that the simulation lacks: deleted claims, unreadable disks, and copies of release 0.3.0.
 
 use skiff_protocol::volume::{
-    Cause, Content, CopyKind, HeldCopy, Id, Lineage, Report, Retired, Status, VOLUME_ID,
+    Cause, Content, CopyKind, Fill, HeldCopy, Id, Lineage, Origin, Report, Retired, Status, VOLUME_ID,
 };
 
 use crate::{
@@ -216,4 +216,23 @@ fn a_failover_does_not_undo_a_rollback() {
         matches!(refused, Err(controller::Refusal::GivenUp(_))),
         "{refused:?}"
     );
+}
+
+#[test]
+fn a_new_owner_surveys_the_backups_if_the_former_one_knew_of_any() {
+    let order = Id(9);
+    for (has_backup, expected) in [(false, None), (true, Some(order))] {
+        let mut status = status("7 0 6:2", "7 0 6:2");
+        if has_backup {
+            let copies = status.reports.get_mut("a").unwrap().copies.as_mut().unwrap();
+            copies.extend(held(CopyKind::Backup, Id(3), "7 0 6:1"));
+        }
+        let fill = Fill {
+            id: order,
+            origin: Origin::Volume("source".into()),
+            replaces: false,
+        };
+        controller::start_recovery(&mut status, "c", fill, &[]).unwrap();
+        assert_eq!((&*status.owner, status.placement.survey), ("c", expected));
+    }
 }

@@ -156,3 +156,39 @@ pub(super) fn apply(path: &Path, node: &Node) -> Result<(), Error> {
     };
     rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW).at("set the times of", path)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_labels_of_the_host_are_left_out() {
+        for name in ["user.a", "btrfs.compression", "security.capability", ACLS[0]] {
+            assert!(is_portable(name.as_bytes()), "{name}");
+        }
+        for name in ["", "security.selinux", "security.SMACK64EXEC"] {
+            assert!(!is_portable(name.as_bytes()), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_file_keeps_more_attributes_than_a_copy_of_a_volume_allows() {
+        // ext4 holds one block of attributes for each file, and tmpfs has no such limit.
+        let [source, target] = [(); 2].map(|()| tempfile::NamedTempFile::new_in("/dev/shm").unwrap());
+        let value = vec![7; 60_000];
+        for name in (0..5).map(|number| format!("user.{number}")) {
+            match rustix::fs::setxattr(source.path(), name, &value, XattrFlags::empty()) {
+                Err(Errno::NOTSUP) => return skiff_test_skip::unavailable("tmpfs has no user attributes"),
+                set => set.unwrap(),
+            }
+        }
+        let node_of = |path: &Path| {
+            let node = read(path, "file".as_ref(), &path.metadata().unwrap());
+            node.unwrap().unwrap()
+        };
+        apply(target.path(), &node_of(source.path())).unwrap();
+        let kept = node_of(target.path()).meta.extended_attributes;
+        assert_eq!(kept.len(), 5);
+        assert!(kept.iter().all(|it| it.value.as_ref() == Some(&value)));
+    }
+}

@@ -55,15 +55,8 @@ pub(crate) async fn attach(
     if !is_outside(context, pod) {
         return Ok(());
     }
-    let lowest = lowest_port(context);
-    // The limit applies to an ordinary init container too.
-    let containers = pod.init_and_main_containers();
-    let ports = containers.flat_map(|container| container.ports.iter().flatten());
     // The advice for the lowest port cures the others too.
-    let first = ports
-        .filter_map(|port| u16::try_from(port.container_port).ok())
-        .min();
-    if let Some(port) = first.filter(|port| *port < lowest) {
+    if let Some(port) = lowest_declared_port(pod).filter(|port| *port < lowest_port(context)) {
         limited(format!(
             "This hostNetwork pod cannot listen on port {port}: {}.",
             low_port_advice(port)
@@ -84,6 +77,16 @@ Err(_) => limited("This hostNetwork pod may not reach cluster IPs or pod IPs unt
          KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT, and Services by their node ports."
     ));
     adapt_names(context, requests, pod, dir).await
+}
+
+/// Returns the lowest port that a pod declares. Those of ordinary init containers count, because they too
+/// listen on the host.
+fn lowest_declared_port(pod: &Pod) -> Option<u16> {
+    let containers = pod.init_and_main_containers();
+    let ports = containers.flat_map(|container| container.ports.iter().flatten());
+    ports
+        .filter_map(|port| u16::try_from(port.container_port).ok())
+        .min()
 }
 
 /// Attaches the host's stand-in once the network is up, and follows the host's routes.
@@ -370,6 +373,14 @@ async fn listen(context: &Context, dns: &Dns) -> Option<SocketAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_low_port_of_an_ordinary_init_container_is_reported() {
+        let container = |port: u16| serde_json::json!({"name": "c", "ports": [{"containerPort": port}]});
+        let spec = serde_json::json!({"initContainers": [container(80)], "containers": [container(8080)]});
+        let pod = serde_json::from_value(serde_json::json!({"spec": spec})).unwrap();
+        assert_eq!(lowest_declared_port(&pod), Some(80));
+    }
 
     #[test]
     fn the_hosts_servers_follow_a_local_one_that_needs_a_port() {
