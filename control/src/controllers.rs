@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{
     StreamExt as _,
+    future::BoxFuture,
     stream::{self, BoxStream},
 };
 use http::Method;
@@ -99,7 +99,6 @@ impl ControllerApi {
     }
 }
 
-#[async_trait]
 impl Api for ControllerApi {
     fn kinds(&self) -> Vec<Arc<ResourceKind>> {
         self.registry.load_definitions();
@@ -137,43 +136,62 @@ impl Api for ControllerApi {
         stream::select(changes, self.extensions.changes()).boxed()
     }
 
-    async fn get(&self, r: ResourceName<'_>, namespace: &str, name: &str) -> Result<Arc<Value>, ApiError> {
-        if let Some(remote) = self.remote(r) {
-            return self
-                .send(Method::GET, &remote, (namespace, name), None)
+    fn get<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        namespace: &'a str,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Arc<Value>, ApiError>> {
+        Box::pin(async move {
+            if let Some(remote) = self.remote(r) {
+                return self
+                    .send(Method::GET, &remote, (namespace, name), None)
+                    .await
+                    .map(Arc::new);
+            }
+            self.registry
+                .get_value(&Target::new(&*self.row(r)?, namespace, name))
                 .await
-                .map(Arc::new);
-        }
-        self.registry
-            .get_value(&Target::new(&*self.row(r)?, namespace, name))
-            .await
-            .map_err(error)
+                .map_err(error)
+        })
     }
 
-    async fn list(&self, r: ResourceName<'_>, namespace: &str) -> Result<Vec<Arc<Value>>, ApiError> {
-        if let Some(remote) = self.remote(r) {
-            let listed = self.send(Method::GET, &remote, (namespace, ""), None).await?;
-            let items = listed["items"].as_array().into_iter().flatten();
-            // Namespace deletion deletes whatever is listed, so a server that ignores the namespace must not
-            // be trusted.
-            let items =
-                items.filter(|item| namespace.is_empty() || item["metadata"]["namespace"] == namespace);
-            return Ok(items.cloned().map(Arc::new).collect());
-        }
-        self.registry
-            .list_values(&*self.row(r)?, namespace)
-            .await
-            .map_err(error)
+    fn list<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
+        Box::pin(async move {
+            if let Some(remote) = self.remote(r) {
+                let listed = self.send(Method::GET, &remote, (namespace, ""), None).await?;
+                let items = listed["items"].as_array().into_iter().flatten();
+                // Namespace deletion deletes whatever is listed, so a server that ignores the namespace must not
+                // be trusted.
+                let items =
+                    items.filter(|item| namespace.is_empty() || item["metadata"]["namespace"] == namespace);
+                return Ok(items.cloned().map(Arc::new).collect());
+            }
+            self.registry
+                .list_values(&*self.row(r)?, namespace)
+                .await
+                .map_err(error)
+        })
     }
 
-    async fn list_metadata(&self, r: ResourceName<'_>, namespace: &str) -> Result<Vec<Arc<Value>>, ApiError> {
-        if self.remote(r).is_some() {
-            return self.list(r, namespace).await;
-        }
-        self.registry
-            .list_metadata(&*self.row(r)?, namespace)
-            .await
-            .map_err(error)
+    fn list_metadata<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
+        Box::pin(async move {
+            if self.remote(r).is_some() {
+                return self.list(r, namespace).await;
+            }
+            self.registry
+                .list_metadata(&*self.row(r)?, namespace)
+                .await
+                .map_err(error)
+        })
     }
 
     fn watch(&self, r: ResourceName<'_>, wanted: fn(&str) -> bool) -> BoxStream<'static, Vec<WatchEvent>> {
@@ -194,197 +212,228 @@ impl Api for ControllerApi {
         changes.boxed()
     }
 
-    async fn create(&self, r: ResourceName<'_>, object: Value) -> Result<Bytes, ApiError> {
-        let namespace = text(&object, "metadata.namespace").to_owned();
-        let written = self
-            .registry
-            .create(&self.ctx, &*self.row(r)?, &namespace, object)
-            .await;
-        written.map(|w| w.bytes).map_err(error)
+    fn create<'a>(&'a self, r: ResourceName<'a>, object: Value) -> BoxFuture<'a, Result<Bytes, ApiError>> {
+        Box::pin(async move {
+            let namespace = text(&object, "metadata.namespace").to_owned();
+            let written = self
+                .registry
+                .create(&self.ctx, &*self.row(r)?, &namespace, object)
+                .await;
+            written.map(|w| w.bytes).map_err(error)
+        })
     }
 
-    async fn update(
-        &self,
-        r: ResourceName<'_>,
-        subresource: &str,
-        object: &Value,
-    ) -> Result<Arc<Value>, ApiError> {
-        let row = self.row(r)?;
-        let target = Target::new(
-            &row,
-            text(object, "metadata.namespace"),
-            text(object, "metadata.name"),
-        );
-        let written = self
-            .registry
-            .update(&self.ctx, &target, part(subresource), object.clone())
-            .await;
-        written.map(|w| w.value).map_err(error)
+    fn update<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        subresource: &'a str,
+        object: &'a Value,
+    ) -> BoxFuture<'a, Result<Arc<Value>, ApiError>> {
+        Box::pin(async move {
+            let row = self.row(r)?;
+            let target = Target::new(
+                &row,
+                text(object, "metadata.namespace"),
+                text(object, "metadata.name"),
+            );
+            let written = self
+                .registry
+                .update(&self.ctx, &target, part(subresource), object.clone())
+                .await;
+            written.map(|w| w.value).map_err(error)
+        })
     }
 
-    async fn patch(
-        &self,
-        r: ResourceName<'_>,
-        namespace: &str,
-        name: &str,
-        subresource: &str,
-        patch: &Value,
-    ) -> Result<Bytes, ApiError> {
-        if let (Some(remote), "") = (self.remote(r), subresource) {
-            return self
-                .send(Method::PATCH, &remote, (namespace, name), Some(patch))
+    fn patch<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        namespace: &'a str,
+        name: &'a str,
+        subresource: &'a str,
+        patch: &'a Value,
+    ) -> BoxFuture<'a, Result<Bytes, ApiError>> {
+        Box::pin(async move {
+            if let (Some(remote), "") = (self.remote(r), subresource) {
+                return self
+                    .send(Method::PATCH, &remote, (namespace, name), Some(patch))
+                    .await
+                    .map(|object| object.to_string().into());
+            }
+            let patch = Patch {
+                format: PatchFormat::Merge,
+                body: patch.to_string().into(),
+                force: false,
+            };
+            let row = self.row(r)?;
+            let target = Target::new(&row, namespace, name);
+            let written = self
+                .registry
+                .patch(&self.ctx, &target, part(subresource), &patch)
+                .await;
+            written.map(|w| w.bytes).map_err(error)
+        })
+    }
+
+    fn delete<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        namespace: &'a str,
+        name: &'a str,
+        options: &'a skiff_controllers::DeleteOptions,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move {
+            if let Some(remote) = self.remote(r) {
+                let uid = options.uid.as_ref().filter(|uid| !uid.is_empty());
+                let body = json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": options.propagation,
+                    "preconditions": {"uid": uid, "resourceVersion": options.resource_version}});
+                return self
+                    .send(Method::DELETE, &remote, (namespace, name), Some(&body))
+                    .await
+                    .map(drop);
+            }
+            let options = DeleteOptions {
+                grace_seconds: options.grace_seconds,
+                propagation: options.propagation.map(|policy| match policy {
+                    "Orphan" => Propagation::Orphan,
+                    "Foreground" => Propagation::Foreground,
+                    _ => Propagation::Background,
+                }),
+                preconditions: Preconditions {
+                    uid: options.uid.clone(),
+                    resource_version: options.resource_version.clone(),
+                },
+                ..DeleteOptions::default()
+            };
+            let row = self.row(r)?;
+            let target = Target::new(&row, namespace, name);
+            self.registry
+                .delete(&self.ctx, &target, &options)
                 .await
-                .map(|object| object.to_string().into());
-        }
-        let patch = Patch {
-            format: PatchFormat::Merge,
-            body: patch.to_string().into(),
-            force: false,
-        };
-        let row = self.row(r)?;
-        let target = Target::new(&row, namespace, name);
-        let written = self
-            .registry
-            .patch(&self.ctx, &target, part(subresource), &patch)
-            .await;
-        written.map(|w| w.bytes).map_err(error)
+                .map(drop)
+                .map_err(error)
+        })
     }
 
-    async fn delete(
-        &self,
-        r: ResourceName<'_>,
-        namespace: &str,
-        name: &str,
-        options: &skiff_controllers::DeleteOptions,
-    ) -> Result<(), ApiError> {
-        if let Some(remote) = self.remote(r) {
-            let uid = options.uid.as_ref().filter(|uid| !uid.is_empty());
-            let body = json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": options.propagation,
-                "preconditions": {"uid": uid, "resourceVersion": options.resource_version}});
-            return self
-                .send(Method::DELETE, &remote, (namespace, name), Some(&body))
+    fn evict<'a>(
+        &'a self,
+        namespace: &'a str,
+        name: &'a str,
+        uid: &'a str,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move {
+            let pods = self.registry.built_in("", "pods").map_err(error)?;
+            let mut options = DeleteOptions::default();
+            options.preconditions.uid = Some(uid.into());
+            self.registry
+                .evict(&self.ctx, &Target::new(pods, namespace, name), &options)
                 .await
-                .map(drop);
-        }
-        let options = DeleteOptions {
-            grace_seconds: options.grace_seconds,
-            propagation: options.propagation.map(|policy| match policy {
-                "Orphan" => Propagation::Orphan,
-                "Foreground" => Propagation::Foreground,
-                _ => Propagation::Background,
-            }),
-            preconditions: Preconditions {
-                uid: options.uid.clone(),
-                resource_version: options.resource_version.clone(),
-            },
-            ..DeleteOptions::default()
-        };
-        let row = self.row(r)?;
-        let target = Target::new(&row, namespace, name);
-        self.registry
-            .delete(&self.ctx, &target, &options)
-            .await
-            .map(drop)
-            .map_err(error)
+                .map_err(error)
+        })
     }
 
-    async fn evict(&self, namespace: &str, name: &str, uid: &str) -> Result<(), ApiError> {
-        let pods = self.registry.built_in("", "pods").map_err(error)?;
-        let mut options = DeleteOptions::default();
-        options.preconditions.uid = Some(uid.into());
-        self.registry
-            .evict(&self.ctx, &Target::new(pods, namespace, name), &options)
-            .await
-            .map_err(error)
+    fn scale<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        namespace: &'a str,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Option<Value>, ApiError>> {
+        Box::pin(async move {
+            if let Some(remote) = self.remote(r) {
+                let scale = self
+                    .extensions
+                    .scale(&self.ctx.user, &remote, (namespace, name), None);
+                return Box::pin(scale).await.map(Some).map_err(error);
+            }
+            let row = self.row(r)?;
+            if row.strategy.scale().is_none() {
+                return Ok(None);
+            }
+            let scale = self.registry.get_scale(&Target::new(&row, namespace, name)).await;
+            scale.map(Some).map_err(error)
+        })
     }
 
-    async fn scale(
-        &self,
-        r: ResourceName<'_>,
-        namespace: &str,
-        name: &str,
-    ) -> Result<Option<Value>, ApiError> {
-        if let Some(remote) = self.remote(r) {
-            let scale = self
-                .extensions
-                .scale(&self.ctx.user, &remote, (namespace, name), None);
-            return Box::pin(scale).await.map(Some).map_err(error);
-        }
-        let row = self.row(r)?;
-        if row.strategy.scale().is_none() {
-            return Ok(None);
-        }
-        let scale = self.registry.get_scale(&Target::new(&row, namespace, name)).await;
-        scale.map(Some).map_err(error)
+    fn update_scale<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        namespace: &'a str,
+        name: &'a str,
+        scale: &'a Value,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move {
+            if let Some(remote) = self.remote(r) {
+                let update = self
+                    .extensions
+                    .scale(&self.ctx.user, &remote, (namespace, name), Some(scale));
+                return Box::pin(update).await.map(drop).map_err(error);
+            }
+            let row = self.row(r)?;
+            let target = Target::new(&row, namespace, name);
+            let written = self.registry.update_scale(&self.ctx, &target, scale).await;
+            written.map(drop).map_err(error)
+        })
     }
 
-    async fn update_scale(
-        &self,
-        r: ResourceName<'_>,
-        namespace: &str,
-        name: &str,
-        scale: &Value,
-    ) -> Result<(), ApiError> {
-        if let Some(remote) = self.remote(r) {
-            let update = self
-                .extensions
-                .scale(&self.ctx.user, &remote, (namespace, name), Some(scale));
-            return Box::pin(update).await.map(drop).map_err(error);
-        }
-        let row = self.row(r)?;
-        let target = Target::new(&row, namespace, name);
-        let written = self.registry.update_scale(&self.ctx, &target, scale).await;
-        written.map(drop).map_err(error)
-    }
-
-    async fn metrics(
-        &self,
-        group: &str,
-        path: &[&str],
-        parameters: &[(&str, &str)],
-    ) -> Result<Value, ApiError> {
-        let read = self.extensions.metrics(&self.ctx.user, group, path, parameters);
-        Box::pin(read).await.map_err(error)
+    fn metrics<'a>(
+        &'a self,
+        group: &'a str,
+        path: &'a [&'a str],
+        parameters: &'a [(&'a str, &'a str)],
+    ) -> BoxFuture<'a, Result<Value, ApiError>> {
+        Box::pin(async move {
+            let read = self.extensions.metrics(&self.ctx.user, group, path, parameters);
+            Box::pin(read).await.map_err(error)
+        })
     }
 
     fn workload(&self, namespace: &str, reference: &WorkloadRef) -> Option<Workload> {
         self.registry.workload(namespace, reference)
     }
 
-    async fn commit_sleep(
-        &self,
-        namespace: &str,
-        transition: &Transition,
-    ) -> Result<Vec<Arc<Value>>, ApiError> {
-        self.registry
-            .commit_sleep(&self.ctx, namespace, transition)
-            .await
-            .map_err(error)
+    fn commit_sleep<'a>(
+        &'a self,
+        namespace: &'a str,
+        transition: &'a Transition,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
+        Box::pin(async move {
+            self.registry
+                .commit_sleep(&self.ctx, namespace, transition)
+                .await
+                .map_err(error)
+        })
     }
 
-    async fn restore_abandoned(&self, namespace: &str) -> Result<(), ApiError> {
-        self.registry
-            .restore_abandoned(&self.ctx, namespace)
-            .await
-            .map_err(error)
+    fn restore_abandoned<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move {
+            self.registry
+                .restore_abandoned(&self.ctx, namespace)
+                .await
+                .map_err(error)
+        })
     }
 
-    async fn activity(&self, node: &str, questions: &Questions) -> Result<Reports, ApiError> {
-        self.extensions.activity(node, questions).await.map_err(error)
+    fn activity<'a>(
+        &'a self,
+        node: &'a str,
+        questions: &'a Questions,
+    ) -> BoxFuture<'a, Result<Reports, ApiError>> {
+        Box::pin(async move { self.extensions.activity(node, questions).await.map_err(error) })
     }
 
-    async fn bind(&self, bindings: &[Binding]) -> Vec<Result<(), ApiError>> {
-        let bindings: Vec<_> = bindings
-            .iter()
-            .map(|b| skiff_api::registry::Binding {
-                namespace: b.namespace.clone(),
-                name: b.name.clone(),
-                uid: b.uid.clone(),
-                node: b.node.clone(),
-            })
-            .collect();
-        let results = self.registry.bind_many(&self.ctx, &bindings).await;
-        results.into_iter().map(|result| result.map_err(error)).collect()
+    fn bind<'a>(&'a self, bindings: &'a [Binding]) -> BoxFuture<'a, Vec<Result<(), ApiError>>> {
+        Box::pin(async move {
+            let bindings: Vec<_> = bindings
+                .iter()
+                .map(|b| skiff_api::registry::Binding {
+                    namespace: b.namespace.clone(),
+                    name: b.name.clone(),
+                    uid: b.uid.clone(),
+                    node: b.node.clone(),
+                })
+                .collect();
+            let results = self.registry.bind_many(&self.ctx, &bindings).await;
+            results.into_iter().map(|result| result.map_err(error)).collect()
+        })
     }
 }
 

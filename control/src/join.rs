@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use skiff_api::{ClusterFacts, Join, JoinError};
 
 use crate::{
@@ -30,18 +30,26 @@ impl Signer {
     }
 }
 
-#[async_trait]
 impl Join for Signer {
-    async fn sign_node(&self, token: &str, node: &str, csr_pem: &str) -> Result<String, JoinError> {
-        let is_admitted = self.membership.admits(token, Role::Agent).await;
-        if !is_admitted.map_err(|status| JoinError::Refused(format!("cannot check the token: {status}")))? {
-            return Err(JoinError::Token);
-        }
-        self.sign(node, csr_pem)
+    fn sign_node<'a>(
+        &'a self,
+        token: &'a str,
+        node: &'a str,
+        csr_pem: &'a str,
+    ) -> BoxFuture<'a, Result<String, JoinError>> {
+        Box::pin(async move {
+            let is_admitted = self.membership.admits(token, Role::Agent).await;
+            if !is_admitted
+                .map_err(|status| JoinError::Refused(format!("cannot check the token: {status}")))?
+            {
+                return Err(JoinError::Token);
+            }
+            self.sign(node, csr_pem)
+        })
     }
 
-    async fn renew_node(&self, node: &str, csr_pem: &str) -> Result<String, JoinError> {
-        self.sign(node, csr_pem)
+    fn renew_node<'a>(&'a self, node: &'a str, csr_pem: &'a str) -> BoxFuture<'a, Result<String, JoinError>> {
+        Box::pin(async move { self.sign(node, csr_pem) })
     }
 
     fn authorities(&self) -> String {

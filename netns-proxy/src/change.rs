@@ -206,6 +206,7 @@ impl Proxy {
 
 #[cfg(test)]
 mod tests {
+    use futures::future::BoxFuture;
     use std::{future::pending, io, sync::Arc, time::Duration};
 
     use ipnet::IpNet;
@@ -221,31 +222,34 @@ mod tests {
     #[derive(Default)]
     struct Recorder(Mutex<Vec<Vec<(Frontend, RoundRobin)>>>);
 
-    #[async_trait::async_trait]
     impl Translator for Recorder {
         fn reaches(&self, _: Protocol, _: IpAddr) -> bool {
             true
         }
-        async fn set(&self, changes: &[(Frontend, RoundRobin)]) -> Vec<io::Result<()>> {
-            self.0.lock().push(changes.to_vec());
-            tokio::task::yield_now().await;
-            changes.iter().map(|_| Ok(())).collect()
+        fn set<'a>(&'a self, changes: &'a [(Frontend, RoundRobin)]) -> BoxFuture<'a, Vec<io::Result<()>>> {
+            Box::pin(async move {
+                self.0.lock().push(changes.to_vec());
+                tokio::task::yield_now().await;
+                changes.iter().map(|_| Ok(())).collect()
+            })
         }
-        async fn failure(&self) -> io::Result<Failure> {
-            pending().await
+        fn failure(&self) -> BoxFuture<'_, io::Result<Failure>> {
+            Box::pin(pending())
         }
-        async fn retry(&self, _: Failure) {}
-        async fn watch(&self, _: &[Frontend], _: Option<Vec<IpNet>>) -> io::Result<()> {
-            Ok(())
+        fn retry(&self, _: Failure) -> BoxFuture<'_, ()> {
+            Box::pin(async move {})
         }
-        async fn idle_times(&self) -> io::Result<HashMap<Frontend, Duration>> {
-            Ok(HashMap::new())
+        fn watch<'a>(&'a self, _: &'a [Frontend], _: Option<Vec<IpNet>>) -> BoxFuture<'a, io::Result<()>> {
+            Box::pin(async move { Ok(()) })
         }
-        async fn counts(&self) -> io::Result<HashMap<Frontend, Counts>> {
-            Ok(HashMap::new())
+        fn idle_times(&self) -> BoxFuture<'_, io::Result<HashMap<Frontend, Duration>>> {
+            Box::pin(async move { Ok(HashMap::new()) })
         }
-        async fn connect_times(&self) -> io::Result<Vec<(Frontend, Duration)>> {
-            Ok(Vec::new())
+        fn counts(&self) -> BoxFuture<'_, io::Result<HashMap<Frontend, Counts>>> {
+            Box::pin(async move { Ok(HashMap::new()) })
+        }
+        fn connect_times(&self) -> BoxFuture<'_, io::Result<Vec<(Frontend, Duration)>>> {
+            Box::pin(async move { Ok(Vec::new()) })
         }
     }
 

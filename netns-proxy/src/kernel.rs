@@ -20,7 +20,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use ipnet::IpNet;
 use skiff_tasks::shares::{Allowance, Charge};
 use tokio::sync::{
@@ -113,7 +113,6 @@ pub struct Counts {
 }
 
 /// Programs the kernel's address translation.
-#[async_trait]
 pub trait Translator: Send + Sync + 'static {
     /// Whether it can send packets to a backend.
     fn reaches(&self, protocol: Protocol, backend: IpAddr) -> bool;
@@ -122,43 +121,47 @@ pub trait Translator: Send + Sync + 'static {
     /// translation stops. Established TCP connections continue. No frontend may be listed twice.
     ///
     /// Returns the outcome of each change. Where the kernel refused it, the previous setting stays in force.
-    async fn set(&self, changes: &[(Frontend, RoundRobin)]) -> Vec<io::Result<()>>;
+    fn set<'a>(&'a self, changes: &'a [(Frontend, RoundRobin)]) -> BoxFuture<'a, Vec<io::Result<()>>>;
 
     /// Waits for the next failure.
     ///
     /// # Errors
     /// No further failures will be reported.
-    async fn failure(&self) -> io::Result<Failure>;
+    fn failure(&self) -> BoxFuture<'_, io::Result<Failure>>;
 
     /// Retries the failed connection with the current slots.
-    async fn retry(&self, failure: Failure);
+    fn retry(&self, failure: Failure) -> BoxFuture<'_, ()>;
 
     /// Returns the counters.
     ///
     /// # Errors
     /// The kernel refused the request.
-    async fn counts(&self) -> io::Result<HashMap<Frontend, Counts>>;
+    fn counts(&self) -> BoxFuture<'_, io::Result<HashMap<Frontend, Counts>>>;
 
     /// Returns TCP connect times: a sample of the connections since the last call, from the last minute at
     /// most.
     ///
     /// # Errors
     /// The kernel refused the request.
-    async fn connect_times(&self) -> io::Result<Vec<(Frontend, Duration)>>;
+    fn connect_times(&self) -> BoxFuture<'_, io::Result<Vec<(Frontend, Duration)>>>;
 
     /// Records when the connections to these TCP frontends end, except those of `excluded` clients. `None`
     /// stops that. The frontends of one address share the list that was given last.
     ///
     /// # Errors
     /// The kernel refused the change.
-    async fn watch(&self, frontends: &[Frontend], excluded: Option<Vec<IpNet>>) -> io::Result<()>;
+    fn watch<'a>(
+        &'a self,
+        frontends: &'a [Frontend],
+        excluded: Option<Vec<IpNet>>,
+    ) -> BoxFuture<'a, io::Result<()>>;
 
     /// Returns the watched frontends that have no connection, not even a SYN under way, with the time since
     /// their last.
     ///
     /// # Errors
     /// The kernel refused the request.
-    async fn idle_times(&self) -> io::Result<HashMap<Frontend, Duration>>;
+    fn idle_times(&self) -> BoxFuture<'_, io::Result<HashMap<Frontend, Duration>>>;
 }
 
 /// The state of a frontend as programmed into the kernel.
@@ -546,29 +549,30 @@ mod tests {
     /// A translator that accepts everything and reports nothing.
     struct Quiet;
 
-    #[async_trait]
     impl Translator for Quiet {
         fn reaches(&self, _: Protocol, _: IpAddr) -> bool {
             true
         }
-        async fn set(&self, changes: &[(Frontend, RoundRobin)]) -> Vec<io::Result<()>> {
-            changes.iter().map(|_| Ok(())).collect()
+        fn set<'a>(&'a self, changes: &'a [(Frontend, RoundRobin)]) -> BoxFuture<'a, Vec<io::Result<()>>> {
+            Box::pin(async move { changes.iter().map(|_| Ok(())).collect() })
         }
-        async fn failure(&self) -> io::Result<Failure> {
-            pending().await
+        fn failure(&self) -> BoxFuture<'_, io::Result<Failure>> {
+            Box::pin(pending())
         }
-        async fn retry(&self, _: Failure) {}
-        async fn watch(&self, _: &[Frontend], _: Option<Vec<IpNet>>) -> io::Result<()> {
-            Ok(())
+        fn retry(&self, _: Failure) -> BoxFuture<'_, ()> {
+            Box::pin(async move {})
         }
-        async fn idle_times(&self) -> io::Result<HashMap<Frontend, Duration>> {
-            Ok(HashMap::new())
+        fn watch<'a>(&'a self, _: &'a [Frontend], _: Option<Vec<IpNet>>) -> BoxFuture<'a, io::Result<()>> {
+            Box::pin(async move { Ok(()) })
         }
-        async fn counts(&self) -> io::Result<HashMap<Frontend, Counts>> {
-            Ok(HashMap::new())
+        fn idle_times(&self) -> BoxFuture<'_, io::Result<HashMap<Frontend, Duration>>> {
+            Box::pin(async move { Ok(HashMap::new()) })
         }
-        async fn connect_times(&self) -> io::Result<Vec<(Frontend, Duration)>> {
-            Ok(Vec::new())
+        fn counts(&self) -> BoxFuture<'_, io::Result<HashMap<Frontend, Counts>>> {
+            Box::pin(async move { Ok(HashMap::new()) })
+        }
+        fn connect_times(&self) -> BoxFuture<'_, io::Result<Vec<(Frontend, Duration)>>> {
+            Box::pin(async move { Ok(Vec::new()) })
         }
     }
 

@@ -60,6 +60,7 @@ use std::{
 pub use change::namespace_of;
 use exposition::Exposition;
 pub use fetch::Fetch;
+use futures::future::BoxFuture;
 pub use guard::{ClosedListeners, PortDecision, PortGuard, Reserved};
 pub use handover::Handover;
 use handover::Listeners;
@@ -135,7 +136,6 @@ pub struct Service {
 
 /// Decides how a backend is dialled: from which namespace, with which source address, and whether policies
 /// allow it.
-#[async_trait::async_trait]
 pub trait Dialer: Send + Sync + 'static {
     /// The namespace to connect from.
     fn namespace(&self, backend: IpAddr) -> Arc<netns::Namespace>;
@@ -170,8 +170,8 @@ pub trait Dialer: Send + Sync + 'static {
 
     /// Has the node that owns the host address `to` pre-dial for a connection that is about to come from
     /// `client`.
-    async fn predial_remote(&self, _client: IpAddr, _to: SocketAddr) -> Predial {
-        Predial::Proceed(None)
+    fn predial_remote(&self, _client: IpAddr, _to: SocketAddr) -> BoxFuture<'_, Predial> {
+        Box::pin(async move { Predial::Proceed(None) })
     }
 }
 

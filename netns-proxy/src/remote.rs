@@ -14,7 +14,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use rustix::net::{SendFlags, send};
 use skiff_sys::net::is_at_urgent_mark;
 use socket2::SockRef;
@@ -54,13 +54,12 @@ pub enum Connection {
 }
 
 /// Opens streams to the backends of one other node.
-#[async_trait]
 pub trait Opener: Send + Sync {
     /// Connects to `backend` on behalf of `client`. Cancelled by dropping.
     ///
     /// # Errors
     /// As connect(2) on the other node: `ConnectionRefused` when the backend refused.
-    async fn open(&self, backend: SocketAddr, client: SocketAddr) -> io::Result<Connection>;
+    fn open(&self, backend: SocketAddr, client: SocketAddr) -> BoxFuture<'_, io::Result<Connection>>;
 }
 
 /// One direction.

@@ -2,21 +2,21 @@
 
 use std::{error::Error, fs::File, io, net::SocketAddr, path::PathBuf, sync::Arc, time::Instant};
 
+use futures::future::BoxFuture;
 use skiff_image::ListenerCheck;
 use skiff_traffic::{Traffic, ports::check_saved_registry};
 
 /// The check of the agent's own pulls.
 pub(crate) struct InAgent(pub Traffic);
 
-#[async_trait::async_trait]
 impl ListenerCheck for InAgent {
-    async fn check(
-        &self,
-        host: &str,
+    fn check<'a>(
+        &'a self,
+        host: &'a str,
         address: SocketAddr,
         since: Instant,
-    ) -> Result<(), Box<dyn Error + Send + Sync>> {
-        Ok(self.0.check_registry(host, address, since).await?)
+    ) -> BoxFuture<'a, Result<(), Box<dyn Error + Send + Sync>>> {
+        Box::pin(async move { Ok(self.0.check_registry(host, address, since).await?) })
     }
 }
 
@@ -45,18 +45,19 @@ impl BesideAgent {
     }
 }
 
-#[async_trait::async_trait]
 impl ListenerCheck for BesideAgent {
-    async fn check(
-        &self,
-        host: &str,
+    fn check<'a>(
+        &'a self,
+        host: &'a str,
         address: SocketAddr,
         _since: Instant,
-    ) -> Result<(), Box<dyn Error + Send + Sync>> {
-        // Without an agent, nothing of the cluster answers on this machine.
-        if self.is_agent_running()? {
-            check_saved_registry(&self.data_dir, host, address)?;
-        }
-        Ok(())
+    ) -> BoxFuture<'a, Result<(), Box<dyn Error + Send + Sync>>> {
+        Box::pin(async move {
+            // Without an agent, nothing of the cluster answers on this machine.
+            if self.is_agent_running()? {
+                check_saved_registry(&self.data_dir, host, address)?;
+            }
+            Ok(())
+        })
     }
 }

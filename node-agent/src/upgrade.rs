@@ -2,7 +2,7 @@
 
 use std::{fmt::Debug, sync::Arc};
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use serde_json::Value;
@@ -30,25 +30,26 @@ pub(crate) fn serve(transfers: &Transfers, upgrades: Arc<dyn Upgrades>) -> Arc<d
     receiver
 }
 
-#[async_trait]
 impl Handler for Receiver {
-    async fn answer(&self, from: &Caller, request: Request<Incoming>) -> Response<Body> {
-        let fail = |code, reason: String| json_response(code, &reason.into());
-        if *from != Caller::Server {
-            return fail(StatusCode::FORBIDDEN, "only a server may upgrade a node".into());
-        }
-        let (head, body) = request.into_parts();
-        let operation = head.uri.path().split('/').nth(2).unwrap_or_default().to_owned();
-        let body = match skiff_http::read_body(body, MAX_BODY_BYTES).await {
-            Ok(body) => body,
-            Err(error) => return fail(StatusCode::BAD_REQUEST, error.to_string()),
-        };
-        let upgrades = Arc::clone(&self.0);
-        match tokio::task::spawn_blocking(move || upgrades.carry_out(&operation, &body)).await {
-            Ok(Ok(answer)) => json_response(StatusCode::OK, &answer),
-            Ok(Err(reason)) => fail(StatusCode::CONFLICT, reason),
-            Err(error) => fail(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
-        }
+    fn answer<'a>(&'a self, from: &'a Caller, request: Request<Incoming>) -> BoxFuture<'a, Response<Body>> {
+        Box::pin(async move {
+            let fail = |code, reason: String| json_response(code, &reason.into());
+            if *from != Caller::Server {
+                return fail(StatusCode::FORBIDDEN, "only a server may upgrade a node".into());
+            }
+            let (head, body) = request.into_parts();
+            let operation = head.uri.path().split('/').nth(2).unwrap_or_default().to_owned();
+            let body = match skiff_http::read_body(body, MAX_BODY_BYTES).await {
+                Ok(body) => body,
+                Err(error) => return fail(StatusCode::BAD_REQUEST, error.to_string()),
+            };
+            let upgrades = Arc::clone(&self.0);
+            match tokio::task::spawn_blocking(move || upgrades.carry_out(&operation, &body)).await {
+                Ok(Ok(answer)) => json_response(StatusCode::OK, &answer),
+                Ok(Err(reason)) => fail(StatusCode::CONFLICT, reason),
+                Err(error) => fail(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+            }
+        })
     }
 }
 

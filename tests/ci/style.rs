@@ -16,7 +16,13 @@ struct Ban {
 /// The home of the facts, and the tests that state them independently.
 const FACTS: &[&str] = &["lib/objects", "tests"];
 
-const BANS: [Ban; 7] = [
+const BANS: [Ban; 8] = [
+    Ban {
+        pattern: r"#\[(async_trait::)?async_trait",
+        advice: "return a `BoxFuture`; docs/internals/profiling.md, \"Builds\", has the reason",
+        exempt: &[],
+        example: "#[async_trait]",
+    },
     Ban {
         pattern: r"\.filter\(\|(_\w*|\(\))\|",
         advice: "write `if`",

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use skiff_resources::{
     FieldError,
@@ -41,51 +41,52 @@ enum ConversionError {
 /// Converts by ConversionReview.
 pub(crate) struct WebhookConverter(pub(crate) Arc<Dialer>);
 
-#[async_trait]
 impl Converter for WebhookConverter {
-    async fn convert(
-        &self,
-        storage: &Storage,
-        definition: &Definition,
+    fn convert<'a>(
+        &'a self,
+        storage: &'a Storage,
+        definition: &'a Definition,
         objects: Vec<Value>,
-        api_version: &str,
-    ) -> Result<Vec<Value>, Status> {
-        let webhook = definition.webhook.as_ref().unwrap_or(&Value::Null);
-        let mut versions = list(webhook, "conversionReviewVersions")
-            .iter()
-            .filter_map(Value::as_str);
-        let version = versions
-            .find(|version| matches!(*version, "v1" | "v1beta1"))
-            .unwrap_or("v1");
-        let mut review = json!({
-            "apiVersion": format!("apiextensions.k8s.io/{version}"),
-            "kind": "ConversionReview",
-            "request": {"uid": meta::new_uid(), "desiredAPIVersion": api_version},
-        });
-        review["request"]["objects"] = objects.into();
-        let answer = self
-            .0
-            .post_json(
-                storage,
-                &Remote::from_config(&webhook["clientConfig"]),
-                &review,
-                TIMEOUT,
-                MAX_RESPONSE,
-            )
-            .await;
-        answer
-            .map_err(ConversionError::Request)
-            .and_then(|answer| converted(&review["request"], answer))
-            .map_err(|why| {
-                let first = &review["request"]["objects"][0];
-                let from = text(first, "apiVersion");
-                let kind = text(first, "kind");
-                Status::new(
-                    500,
-                    "InternalError",
-                    format!("conversion webhook for {from}, Kind={kind} failed: {why}"),
+        api_version: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Value>, Status>> {
+        Box::pin(async move {
+            let webhook = definition.webhook.as_ref().unwrap_or(&Value::Null);
+            let mut versions = list(webhook, "conversionReviewVersions")
+                .iter()
+                .filter_map(Value::as_str);
+            let version = versions
+                .find(|version| matches!(*version, "v1" | "v1beta1"))
+                .unwrap_or("v1");
+            let mut review = json!({
+                "apiVersion": format!("apiextensions.k8s.io/{version}"),
+                "kind": "ConversionReview",
+                "request": {"uid": meta::new_uid(), "desiredAPIVersion": api_version},
+            });
+            review["request"]["objects"] = objects.into();
+            let answer = self
+                .0
+                .post_json(
+                    storage,
+                    &Remote::from_config(&webhook["clientConfig"]),
+                    &review,
+                    TIMEOUT,
+                    MAX_RESPONSE,
                 )
-            })
+                .await;
+            answer
+                .map_err(ConversionError::Request)
+                .and_then(|answer| converted(&review["request"], answer))
+                .map_err(|why| {
+                    let first = &review["request"]["objects"][0];
+                    let from = text(first, "apiVersion");
+                    let kind = text(first, "kind");
+                    Status::new(
+                        500,
+                        "InternalError",
+                        format!("conversion webhook for {from}, Kind={kind} failed: {why}"),
+                    )
+                })
+        })
     }
 }
 

@@ -68,7 +68,7 @@ mod watch;
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 pub use skiff_auth::token::{Issuer, SigningKey};
 pub use skiff_protocol::names::pki::{AUTHORITIES, AUTHORITY, NODE_KEY};
 use skiff_store::Store;
@@ -129,12 +129,16 @@ pub struct Config {
 }
 
 /// Signs the certificates of nodes that join or renew.
-#[async_trait]
 pub trait Join: Send + Sync + 'static {
     /// Signs the client certificate of a node with a valid join token. Returns the chain in PEM.
-    async fn sign_node(&self, token: &str, node: &str, csr_pem: &str) -> Result<String, JoinError>;
+    fn sign_node<'a>(
+        &'a self,
+        token: &'a str,
+        node: &'a str,
+        csr_pem: &'a str,
+    ) -> BoxFuture<'a, Result<String, JoinError>>;
     /// Renews the certificate of a node that has authenticated with it.
-    async fn renew_node(&self, node: &str, csr_pem: &str) -> Result<String, JoinError>;
+    fn renew_node<'a>(&'a self, node: &'a str, csr_pem: &'a str) -> BoxFuture<'a, Result<String, JoinError>>;
     /// Returns the CAs that a node must trust, in PEM.
     fn authorities(&self) -> String;
     /// Returns the identifier of a request's key, as in [`NODE_KEY`]. It is the same for every request with

@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::Method;
@@ -134,7 +133,6 @@ impl Revocation {
 }
 
 /// The other members, as the API server needs them.
-#[async_trait]
 pub trait Members: Send + Sync + 'static {
     /// Returns the member ID of a connection's certificate. Both name and key must match the member's.
     fn member_of(&self, user: &User, key: &str) -> Option<u64>;
@@ -148,17 +146,17 @@ pub trait Members: Send + Sync + 'static {
     ///
     /// # Errors
     /// 401, with the reason [`NODE_DISPLACED`] if the refusal is final; 503 if the decision needs a quorum.
-    async fn admit_node(
-        &self,
-        certificate: &Certificate,
-        is_connected: BoxFuture<'_, bool>,
-    ) -> Result<(), Status>;
+    fn admit_node<'a>(
+        &'a self,
+        certificate: &'a Certificate,
+        is_connected: BoxFuture<'a, bool>,
+    ) -> BoxFuture<'a, Result<(), Status>>;
 
     /// Checks that the key of an expired certificate still holds its node name. Writes nothing.
     ///
     /// # Errors
     /// The errors of [`Self::admit_node`]. This check always needs a quorum.
-    async fn may_renew(&self, certificate: &Certificate) -> Result<(), Status>;
+    fn may_renew<'a>(&'a self, certificate: &'a Certificate) -> BoxFuture<'a, Result<(), Status>>;
 
     /// Whether the name of a node's certificate has gone to another key since it was admitted.
     fn is_superseded(&self, certificate: &Certificate) -> bool;
@@ -167,7 +165,7 @@ pub trait Members: Send + Sync + 'static {
     ///
     /// # Errors
     /// Fails if the Node exists with another key, or this key was displaced or revoked.
-    async fn register_node(&self, node: &str, key: &str) -> Result<(), Status>;
+    fn register_node<'a>(&'a self, node: &'a str, key: &'a str) -> BoxFuture<'a, Result<(), Status>>;
 
     /// Returns a counter that changes whenever a certificate may have been revoked.
     fn revocations(&self) -> tokio::sync::watch::Receiver<u64>;
@@ -179,7 +177,12 @@ pub trait Members: Send + Sync + 'static {
     fn accept(&self, member: u64, kind: StreamKind, announced: &Announcement, stream: BoxStream);
 
     /// Answers a request below [`MEMBERS_PATH`] in JSON.
-    async fn answer(&self, method: &Method, path: &str, body: Bytes) -> Result<Value, Status>;
+    fn answer<'a>(
+        &'a self,
+        method: &'a Method,
+        path: &'a str,
+        body: Bytes,
+    ) -> BoxFuture<'a, Result<Value, Status>>;
 
     /// Returns this member's ID.
     fn id(&self) -> u64;
@@ -188,12 +191,12 @@ pub trait Members: Send + Sync + 'static {
     ///
     /// # Errors
     /// The code and the message of the member's refusal, or 503.
-    async fn post(&self, member: u64, path: &str, body: Bytes) -> Result<Value, Status>;
+    fn post<'a>(&'a self, member: u64, path: &'a str, body: Bytes) -> BoxFuture<'a, Result<Value, Status>>;
 
     /// A stream to a node that is connected to another member.
-    async fn open(&self, node: &str) -> Option<BoxStream>;
+    fn open<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Option<BoxStream>>;
 
     /// Opens [`CLIENT_PATH`] with this query on the leader; `None` unless another member leads and accepts
     /// it.
-    async fn open_leader(&self, query: &str) -> Option<BoxStream>;
+    fn open_leader<'a>(&'a self, query: &'a str) -> BoxFuture<'a, Option<BoxStream>>;
 }

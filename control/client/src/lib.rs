@@ -6,9 +6,8 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
-use futures::stream::BoxStream;
+use futures::{future::BoxFuture, stream::BoxStream};
 use serde_json::Value;
 use skiff_sleep_plan::{Questions, Reports, Transition, Workload, WorkloadRef};
 
@@ -66,20 +65,32 @@ pub struct DeleteOptions {
 /// The API as controllers see it; `skiff-control` implements it over the server's registry with the
 /// controller's own service-account identity (`system:serviceaccount:kube-system:<controller>` or
 /// `system:kube-scheduler`).
-#[async_trait]
 pub trait Api: Send + Sync + 'static {
     /// Every kind that is stored now, here or by an extension API server, once per kind and not per version.
     fn kinds(&self) -> Vec<Arc<ResourceKind>>;
     /// Yields whenever [`kinds`](Self::kinds) may have changed.
     fn kind_changes(&self) -> BoxStream<'static, ()>;
     /// Reads one object.
-    async fn get(&self, r: ResourceName<'_>, namespace: &str, name: &str) -> Result<Arc<Value>, ApiError>;
+    fn get<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        namespace: &'a str,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Arc<Value>, ApiError>>;
     /// Lists objects, in one namespace or (empty) everywhere.
-    async fn list(&self, r: ResourceName<'_>, namespace: &str) -> Result<Vec<Arc<Value>>, ApiError>;
+    fn list<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>>;
     /// Like [`list`](Self::list), but may leave out everything except namespace, name, UID, finalizers and
     /// deletion timestamp. Whole objects take ten times the memory of their JSON.
-    async fn list_metadata(&self, r: ResourceName<'_>, namespace: &str) -> Result<Vec<Arc<Value>>, ApiError> {
-        self.list(r, namespace).await
+    fn list_metadata<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
+        self.list(r, namespace)
     }
     /// Watches the objects of a resource whose compact JSON passes the filter `wanted`: first a list, then
     /// batches of changes. A batch is empty if the filter dropped all of it. An object that stops passing is
@@ -87,73 +98,82 @@ pub trait Api: Send + Sync + 'static {
     /// when the server stops, and relists after it has fallen behind.
     fn watch(&self, r: ResourceName<'_>, wanted: fn(&str) -> bool) -> BoxStream<'static, Vec<WatchEvent>>;
     /// Creates an object in its `metadata.namespace`, and returns its JSON.
-    async fn create(&self, r: ResourceName<'_>, object: Value) -> Result<Bytes, ApiError>;
+    fn create<'a>(&'a self, r: ResourceName<'a>, object: Value) -> BoxFuture<'a, Result<Bytes, ApiError>>;
     /// Replaces an object; its resourceVersion is the precondition. `subresource` is empty, `status`,
     /// `finalize`, …
-    async fn update(
-        &self,
-        r: ResourceName<'_>,
-        subresource: &str,
-        object: &Value,
-    ) -> Result<Arc<Value>, ApiError>;
+    fn update<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        subresource: &'a str,
+        object: &'a Value,
+    ) -> BoxFuture<'a, Result<Arc<Value>, ApiError>>;
     /// Applies a merge patch (RFC 7386) to an object or its subresource, and returns its JSON.
-    async fn patch(
-        &self,
-        r: ResourceName<'_>,
-        namespace: &str,
-        name: &str,
-        subresource: &str,
-        patch: &Value,
-    ) -> Result<Bytes, ApiError>;
+    fn patch<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        namespace: &'a str,
+        name: &'a str,
+        subresource: &'a str,
+        patch: &'a Value,
+    ) -> BoxFuture<'a, Result<Bytes, ApiError>>;
     /// Deletes an object.
-    async fn delete(
-        &self,
-        r: ResourceName<'_>,
-        namespace: &str,
-        name: &str,
-        options: &DeleteOptions,
-    ) -> Result<(), ApiError>;
+    fn delete<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        namespace: &'a str,
+        name: &'a str,
+        options: &'a DeleteOptions,
+    ) -> BoxFuture<'a, Result<(), ApiError>>;
     /// Evicts the pod with this UID. 429 if its disruption budget does not allow that now.
-    async fn evict(&self, namespace: &str, name: &str, uid: &str) -> Result<(), ApiError>;
+    fn evict<'a>(
+        &'a self,
+        namespace: &'a str,
+        name: &'a str,
+        uid: &'a str,
+    ) -> BoxFuture<'a, Result<(), ApiError>>;
     /// Reads the `scale` subresource of an object. `None` if its resource has none.
-    async fn scale(
-        &self,
-        r: ResourceName<'_>,
-        namespace: &str,
-        name: &str,
-    ) -> Result<Option<Value>, ApiError>;
+    fn scale<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        namespace: &'a str,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Option<Value>, ApiError>>;
     /// Replaces the `scale` subresource of an object; the resourceVersion of `scale` is the precondition.
-    async fn update_scale(
-        &self,
-        r: ResourceName<'_>,
-        namespace: &str,
-        name: &str,
-        scale: &Value,
-    ) -> Result<(), ApiError>;
+    fn update_scale<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        namespace: &'a str,
+        name: &'a str,
+        scale: &'a Value,
+    ) -> BoxFuture<'a, Result<(), ApiError>>;
     /// Gets a path below the best version of a metrics API group, built-in or aggregated. Empty parameters
     /// are left out.
-    async fn metrics(
-        &self,
-        group: &str,
-        path: &[&str],
-        parameters: &[(&str, &str)],
-    ) -> Result<Value, ApiError>;
+    fn metrics<'a>(
+        &'a self,
+        group: &'a str,
+        path: &'a [&'a str],
+        parameters: &'a [(&'a str, &'a str)],
+    ) -> BoxFuture<'a, Result<Value, ApiError>>;
     /// Reads an owner of pods of any stored kind, without a read barrier.
     fn workload(&self, namespace: &str, reference: &WorkloadRef) -> Option<Workload>;
     /// Changes the sleep state of Services and their workloads in one transaction, and returns the changed
     /// Services.
-    async fn commit_sleep(
-        &self,
-        namespace: &str,
-        transition: &Transition,
-    ) -> Result<Vec<Arc<Value>>, ApiError>;
+    fn commit_sleep<'a>(
+        &'a self,
+        namespace: &'a str,
+        transition: &'a Transition,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>>;
     /// Restores the sleeping workloads that no Service would wake, in one namespace or (empty) everywhere.
-    async fn restore_abandoned(&self, namespace: &str) -> Result<(), ApiError>;
+    fn restore_abandoned<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Result<(), ApiError>>;
     /// Asks a node for its use of Services.
-    async fn activity(&self, node: &str, questions: &Questions) -> Result<Reports, ApiError>;
+    fn activity<'a>(
+        &'a self,
+        node: &'a str,
+        questions: &'a Questions,
+    ) -> BoxFuture<'a, Result<Reports, ApiError>>;
     /// Binds many pods to nodes in one log entry where possible: `(namespace, name, uid, node)` each; one
     /// result per pod, in order.
-    async fn bind(&self, bindings: &[Binding]) -> Vec<Result<(), ApiError>>;
+    fn bind<'a>(&'a self, bindings: &'a [Binding]) -> BoxFuture<'a, Vec<Result<(), ApiError>>>;
 }
 
 /// A scheduling decision.

@@ -20,7 +20,6 @@ pub use skiff_api::members::MEMBERS_PATH;
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::Method;
@@ -102,7 +101,6 @@ pub(crate) fn removal_status() -> Status {
     Status::new(401, "Unauthorized", message).with_cause(REMOVED_CAUSE, "", "")
 }
 
-#[async_trait]
 impl Members for Membership {
     fn member_of(&self, user: &User, key: &str) -> Option<u64> {
         let id = pki::member_of(user)?;
@@ -123,27 +121,31 @@ impl Members for Membership {
         is_past.then(|| Status::new(401, "Unauthorized", message))
     }
 
-    async fn admit_node(
-        &self,
-        certificate: &Certificate,
-        is_connected: BoxFuture<'_, bool>,
-    ) -> Result<(), Status> {
-        match &certificate.node {
-            // A certificate of a dropped CA is refused anyway, and must not register a name.
-            Some(node) if !self.pki.has_dropped(&certificate.issuer) => {
-                nodes::admit(&self.store, &certificate.key, node, is_connected).await
+    fn admit_node<'a>(
+        &'a self,
+        certificate: &'a Certificate,
+        is_connected: BoxFuture<'a, bool>,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            match &certificate.node {
+                // A certificate of a dropped CA is refused anyway, and must not register a name.
+                Some(node) if !self.pki.has_dropped(&certificate.issuer) => {
+                    nodes::admit(&self.store, &certificate.key, node, is_connected).await
+                }
+                _ => Ok(()),
             }
-            _ => Ok(()),
-        }
+        })
     }
 
-    async fn may_renew(&self, certificate: &Certificate) -> Result<(), Status> {
-        match &certificate.node {
-            Some(node) if !self.pki.has_dropped(&certificate.issuer) => {
-                nodes::may_renew(&self.store, &certificate.key, node).await
+    fn may_renew<'a>(&'a self, certificate: &'a Certificate) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            match &certificate.node {
+                Some(node) if !self.pki.has_dropped(&certificate.issuer) => {
+                    nodes::may_renew(&self.store, &certificate.key, node).await
+                }
+                _ => Err(Status::unauthorized()),
             }
-            _ => Err(Status::unauthorized()),
-        }
+        })
     }
 
     fn is_superseded(&self, certificate: &Certificate) -> bool {
@@ -151,8 +153,8 @@ impl Members for Membership {
         node.is_some_and(|node| nodes::is_superseded(&self.store, &certificate.key, node))
     }
 
-    async fn register_node(&self, node: &str, key: &str) -> Result<(), Status> {
-        nodes::register(&self.store, node, key).await
+    fn register_node<'a>(&'a self, node: &'a str, key: &'a str) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move { nodes::register(&self.store, node, key).await })
     }
 
     fn revocations(&self) -> watch::Receiver<u64> {
@@ -167,32 +169,41 @@ impl Members for Membership {
         self.peers.accept(member, kind, announced, stream);
     }
 
-    async fn answer(&self, method: &Method, path: &str, body: Bytes) -> Result<Value, Status> {
-        self.request(method, path, body).await
+    fn answer<'a>(
+        &'a self,
+        method: &'a Method,
+        path: &'a str,
+        body: Bytes,
+    ) -> BoxFuture<'a, Result<Value, Status>> {
+        Box::pin(self.request(method, path, body))
     }
 
     fn id(&self) -> u64 {
         self.me()
     }
 
-    async fn post(&self, member: u64, path: &str, body: Bytes) -> Result<Value, Status> {
-        let answer = self.peers.ask(member, Method::POST, path, body).await;
-        answer.map_err(|error| match error {
-            DialError::Refused { code, message } => Status::new(code, "", message),
-            other => Status::unavailable(skiff_support::chain(&other)),
+    fn post<'a>(&'a self, member: u64, path: &'a str, body: Bytes) -> BoxFuture<'a, Result<Value, Status>> {
+        Box::pin(async move {
+            let answer = self.peers.ask(member, Method::POST, path, body).await;
+            answer.map_err(|error| match error {
+                DialError::Refused { code, message } => Status::new(code, "", message),
+                other => Status::unavailable(skiff_support::chain(&other)),
+            })
         })
     }
 
-    async fn open(&self, node: &str) -> Option<BoxStream> {
-        self.tunnels.open(&self.peers, node).await
+    fn open<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Option<BoxStream>> {
+        Box::pin(async move { self.tunnels.open(&self.peers, node).await })
     }
 
-    async fn open_leader(&self, query: &str) -> Option<BoxStream> {
-        let leader = self.store.leadership().borrow().leader;
-        let leader = leader.filter(|id| *id != self.me())?;
-        let opened = self.peers.open_client(leader, query).await;
-        opened
-            .inspect_err(|error| tracing::debug!(leader, %error, "cannot relay a read"))
-            .ok()
+    fn open_leader<'a>(&'a self, query: &'a str) -> BoxFuture<'a, Option<BoxStream>> {
+        Box::pin(async move {
+            let leader = self.store.leadership().borrow().leader;
+            let leader = leader.filter(|id| *id != self.me())?;
+            let opened = self.peers.open_client(leader, query).await;
+            opened
+                .inspect_err(|error| tracing::debug!(leader, %error, "cannot relay a read"))
+                .ok()
+        })
     }
 }

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use ipnet::IpNet;
 use skiff_netns_proxy::{Withheld, hold::Via, remote::Connection};
 use skiff_socket::budget::{Budget, DESCRIPTORS};
@@ -22,7 +23,6 @@ pub(crate) const MAX_RAISED_HEADER_BYTES: usize = 256 * 1024;
 const MAX_DEFAULT_THREADS: usize = 8;
 
 /// Opens connections to backends.
-#[async_trait::async_trait]
 pub trait Connector: Send + Sync + 'static {
     /// Connects to `backend`. The connection is pooled and carries the requests of many clients.
     ///
@@ -32,7 +32,7 @@ pub trait Connector: Send + Sync + 'static {
     /// # Errors
     /// After an error the request goes to another backend, and `backend` is ejected for a while, unless the
     /// error is a shortage on a node.
-    async fn connect(&self, backend: SocketAddr, reach: Reach) -> io::Result<Connection>;
+    fn connect(&self, backend: SocketAddr, reach: Reach) -> BoxFuture<'_, io::Result<Connection>>;
 
     /// Returns the generation of the connections to `backend` that may be used again, or `None` if a new one
     /// must be opened. A pooled connection outlives the check that admitted it, so this is asked for every
@@ -71,12 +71,15 @@ impl From<Reach> for Via {
 }
 
 /// Answers pending ACME HTTP-01 challenges.
-#[async_trait::async_trait]
 pub trait Challenges: Send + Sync + 'static {
     /// Returns the key authorization, or `None` to leave the request to the routes. Any client can cause
     /// calls. `site_address` is set if the request came to an address that one site has for itself.
-    async fn answer(&self, host: &str, token: &str, site_address: Option<std::net::IpAddr>)
-    -> Option<String>;
+    fn answer<'a>(
+        &'a self,
+        host: &'a str,
+        token: &'a str,
+        site_address: Option<std::net::IpAddr>,
+    ) -> BoxFuture<'a, Option<String>>;
 }
 
 /// An amount of a file system.

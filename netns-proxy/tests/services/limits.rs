@@ -1,5 +1,6 @@
 //! Memory and descriptors.
 
+use futures::future::BoxFuture;
 use skiff_socket::budget::{DESCRIPTORS, Holder, Pool};
 
 use super::*;
@@ -222,10 +223,9 @@ impl Dialer for Failing {
     }
 }
 
-#[async_trait::async_trait]
 impl remote::Opener for Failing {
-    async fn open(&self, _: SocketAddr, _: SocketAddr) -> io::Result<remote::Connection> {
-        Err(io::Error::from_raw_os_error(self.0))
+    fn open(&self, _: SocketAddr, _: SocketAddr) -> BoxFuture<'_, io::Result<remote::Connection>> {
+        Box::pin(async move { Err(io::Error::from_raw_os_error(self.0)) })
     }
 }
 

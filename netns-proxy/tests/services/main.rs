@@ -22,6 +22,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
+use futures::future::BoxFuture;
 use skiff_netns_proxy::{
     Backend, Config, Dialer, Handover, Port, Protocol, Proxy, Service,
     dns::{self, Dns, ServiceRecord},
@@ -70,14 +71,15 @@ impl Dialer for RemoteDialer {
     }
 }
 
-#[async_trait::async_trait]
 impl remote::Opener for RemoteDialer {
-    async fn open(&self, backend: SocketAddr, _: SocketAddr) -> io::Result<remote::Connection> {
-        if self.forbidden == Some(backend) {
-            return Err(io::Error::from_raw_os_error(libc::EACCES));
-        }
-        let stream = TcpStream::connect(backend).await?;
-        Ok(remote::Connection::Stream(Box::new(stream)))
+    fn open(&self, backend: SocketAddr, _: SocketAddr) -> BoxFuture<'_, io::Result<remote::Connection>> {
+        Box::pin(async move {
+            if self.forbidden == Some(backend) {
+                return Err(io::Error::from_raw_os_error(libc::EACCES));
+            }
+            let stream = TcpStream::connect(backend).await?;
+            Ok(remote::Connection::Stream(Box::new(stream)))
+        })
     }
 }
 

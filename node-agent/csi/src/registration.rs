@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use skiff_plugins::{Handler, Plugin, Refusal};
 
 use crate::{
@@ -12,42 +13,45 @@ use crate::{
     messages::NodeInfo,
 };
 
-#[async_trait::async_trait]
 impl Handler for Context {
     fn plugin_type(&self) -> &'static str {
         "CSIPlugin"
     }
 
-    async fn register(&self, plugin: &Plugin) -> Result<(), Refusal> {
-        validate(&plugin.name, &plugin.versions)?;
-        let info: NodeInfo =
-            driver::call(&plugin.client, "/csi.v1.Node/NodeGetInfo", &(), CALL_TIMEOUT).await?;
-        if info.node_id.is_empty() {
-            return Err(Error::NoNodeId.into());
-        }
-        let instance = Arc::new(Instance {
-            plugin: plugin.clone(),
-            info,
-        });
-        self.drivers
-            .send_modify(|drivers| drivers.entry(plugin.name.clone()).or_default().push(instance));
-        if let Err(error) = announce::sync(self, &plugin.name).await {
-            if matches!(error, Error::Topology { .. }) || matches!(error.status(), Some(403 | 422)) {
-                self.deregister(plugin).await;
-                return Err(error.into());
+    fn register<'a>(&'a self, plugin: &'a Plugin) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async move {
+            validate(&plugin.name, &plugin.versions)?;
+            let info: NodeInfo =
+                driver::call(&plugin.client, "/csi.v1.Node/NodeGetInfo", &(), CALL_TIMEOUT).await?;
+            if info.node_id.is_empty() {
+                return Err(Error::NoNodeId.into());
             }
-            // A registrar exits when it is refused, which an outage of the API must not cause.
-            self.announce.notify_one();
-        }
-        Ok(())
+            let instance = Arc::new(Instance {
+                plugin: plugin.clone(),
+                info,
+            });
+            self.drivers
+                .send_modify(|drivers| drivers.entry(plugin.name.clone()).or_default().push(instance));
+            if let Err(error) = announce::sync(self, &plugin.name).await {
+                if matches!(error, Error::Topology { .. }) || matches!(error.status(), Some(403 | 422)) {
+                    self.deregister(plugin).await;
+                    return Err(error.into());
+                }
+                // A registrar exits when it is refused, which an outage of the API must not cause.
+                self.announce.notify_one();
+            }
+            Ok(())
+        })
     }
 
-    async fn deregister(&self, plugin: &Plugin) {
-        self.drivers.send_modify(|drivers| {
-            let instances = drivers.entry(plugin.name.clone()).or_default();
-            instances.retain(|instance| instance.plugin != *plugin);
-        });
-        self.announce.notify_one();
+    fn deregister<'a>(&'a self, plugin: &'a Plugin) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            self.drivers.send_modify(|drivers| {
+                let instances = drivers.entry(plugin.name.clone()).or_default();
+                instances.retain(|instance| instance.plugin != *plugin);
+            });
+            self.announce.notify_one();
+        })
     }
 }
 

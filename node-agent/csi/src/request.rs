@@ -4,6 +4,7 @@
 
 use std::{path::PathBuf, sync::Arc};
 
+use futures::future::BoxFuture;
 use k8s_openapi::{
     api::core::v1::{CSIPersistentVolumeSource, CSIVolumeSource, PersistentVolumeSpec, Pod, SecretReference},
     apimachinery::pkg::apis::meta::v1::Time,
@@ -31,13 +32,12 @@ pub struct Token {
 }
 
 /// The services that CSI volumes share with other kinds of volume.
-#[async_trait::async_trait]
 pub trait Hooks: Send + Sync {
     /// Returns a token that is bound to the pod. An empty `audience` is the API server's.
-    async fn token(&self, audience: &str, seconds: Option<i64>) -> Result<Token, Error>;
+    fn token<'a>(&'a self, audience: &'a str, seconds: Option<i64>) -> BoxFuture<'a, Result<Token, Error>>;
 
     /// Gives the files at `path` to the pod's `fsGroup`, if it has one.
-    async fn apply_fs_group(&self, path: PathBuf);
+    fn apply_fs_group(&self, path: PathBuf) -> BoxFuture<'_, ()>;
 
     /// Receives the usage that the driver has reported for the volume.
     fn measured(&self, bytes: Usage, inodes: Usage);
@@ -252,12 +252,13 @@ mod tests {
 
     struct NoHooks;
 
-    #[async_trait::async_trait]
     impl Hooks for NoHooks {
-        async fn token(&self, _: &str, _: Option<i64>) -> Result<Token, Error> {
-            Err(Error::PodEnded)
+        fn token<'a>(&'a self, _: &'a str, _: Option<i64>) -> BoxFuture<'a, Result<Token, Error>> {
+            Box::pin(async move { Err(Error::PodEnded) })
         }
-        async fn apply_fs_group(&self, _: PathBuf) {}
+        fn apply_fs_group(&self, _: PathBuf) -> BoxFuture<'_, ()> {
+            Box::pin(async move {})
+        }
         fn measured(&self, _: Usage, _: Usage) {}
     }
 

@@ -3,7 +3,7 @@
 use std::{io, time::Duration};
 
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use skiff_protocol::image::{Turn, is_digest};
 use tokio::{
     sync::mpsc,
@@ -28,13 +28,13 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(300);
 const BUSY_DELAY: Duration = Duration::from_secs(1);
 
 /// The other nodes of the cluster.
-#[async_trait::async_trait]
 pub trait Peers: Send + Sync {
     /// Announces that this node is getting a blob, and returns the source to read from. `failed` is the
     /// previous source.
-    async fn enlist(&self, blob: &BlobKey, failed: Option<&str>) -> Turn;
+    fn enlist<'a>(&'a self, blob: &'a BlobKey, failed: Option<&'a str>) -> BoxFuture<'a, Turn>;
     /// Reads a blob of `node` from `offset` on. `ResourceBusy` means that the node serves too many others.
-    async fn read(&self, node: &str, blob: &BlobKey, offset: u64) -> io::Result<Chunks>;
+    fn read<'a>(&'a self, node: &'a str, blob: &'a BlobKey, offset: u64)
+    -> BoxFuture<'a, io::Result<Chunks>>;
     /// Asks `node` to [scrub](ImageStore::scrub_blob) a blob, and does not wait.
     fn request_scrub(&self, node: &str, digest: &str);
 }

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use skiff_host_paths::HostPaths;
 use skiff_support::Backoff;
 use skiff_support::chain;
@@ -42,16 +43,15 @@ pub struct Plugin {
 pub type Refusal = Box<dyn std::error::Error + Send + Sync>;
 
 /// Handles the plugins of one type. Calls for one socket never overlap, and are not cancelled.
-#[async_trait::async_trait]
 pub trait Handler: Send + Sync {
     /// Returns the type of plugin that this handler takes, such as `CSIPlugin`.
     fn plugin_type(&self) -> &'static str;
 
     /// Validates the plugin and begins to use it.
-    async fn register(&self, plugin: &Plugin) -> Result<(), Refusal>;
+    fn register<'a>(&'a self, plugin: &'a Plugin) -> BoxFuture<'a, Result<(), Refusal>>;
 
     /// Stops using a registered plugin. Not called when the agent exits.
-    async fn deregister(&self, plugin: &Plugin);
+    fn deregister<'a>(&'a self, plugin: &'a Plugin) -> BoxFuture<'a, ()>;
 }
 
 #[derive(prost::Message)]

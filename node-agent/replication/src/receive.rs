@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use skiff_mirror::Replica;
@@ -26,16 +27,17 @@ use crate::{
 
 pub(crate) struct Receiver(pub Arc<Context>);
 
-#[async_trait::async_trait]
 impl Handler for Receiver {
-    async fn answer(&self, from: &Caller, request: Request<Incoming>) -> Response<Body> {
-        receive(&self.0, from, request).await.unwrap_or_else(|error| {
-            let status = if error.is_permanent() {
-                StatusCode::UNPROCESSABLE_ENTITY
-            } else {
-                StatusCode::CONFLICT
-            };
-            json_response(status, &chain(&error).into())
+    fn answer<'a>(&'a self, from: &'a Caller, request: Request<Incoming>) -> BoxFuture<'a, Response<Body>> {
+        Box::pin(async move {
+            receive(&self.0, from, request).await.unwrap_or_else(|error| {
+                let status = if error.is_permanent() {
+                    StatusCode::UNPROCESSABLE_ENTITY
+                } else {
+                    StatusCode::CONFLICT
+                };
+                json_response(status, &chain(&error).into())
+            })
         })
     }
 }

@@ -26,7 +26,6 @@ pub mod tunnel;
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
-use async_trait::async_trait;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -72,12 +71,11 @@ pub struct Session {
 }
 
 /// Control of a session.
-#[async_trait]
 pub trait SessionControl: Send + Sync {
     /// Sets the terminal's size in characters.
     fn resize(&self, columns: u16, rows: u16);
     /// Waits for the end: the exit code (128 + signal number when killed).
-    async fn wait(&self) -> Result<i32, NodeError>;
+    fn wait(&self) -> BoxFuture<'_, Result<i32, NodeError>>;
     /// The client went away: hang up.
     fn close(&self);
 }
@@ -118,64 +116,68 @@ pub enum Destination {
 }
 
 /// The operations that this crate needs from the agent.
-#[async_trait]
 pub trait Node: Send + Sync + 'static {
     /// Admits a log reader in this namespace. The reader keeps the returned guard while the files are open.
     fn admit_log(&self, _ns: &str) -> Result<Box<dyn Send>, NodeError> {
         Ok(Box::new(()))
     }
     /// The log of a container, or with `previous` of its last terminated instance.
-    async fn logs(&self, ns: &str, pod: &str, container: &str, previous: bool)
-    -> Result<LogFiles, NodeError>;
+    fn logs<'a>(
+        &'a self,
+        ns: &'a str,
+        pod: &'a str,
+        container: &'a str,
+        previous: bool,
+    ) -> BoxFuture<'a, Result<LogFiles, NodeError>>;
     /// Starts a command in a container.
-    async fn exec(
-        &self,
-        ns: &str,
-        pod: &str,
-        container: &str,
+    fn exec<'a>(
+        &'a self,
+        ns: &'a str,
+        pod: &'a str,
+        container: &'a str,
         request: ExecRequest,
-    ) -> Result<Session, NodeError>;
+    ) -> BoxFuture<'a, Result<Session, NodeError>>;
     /// Attaches to the container's main process.
-    async fn attach(
-        &self,
-        ns: &str,
-        pod: &str,
-        container: &str,
+    fn attach<'a>(
+        &'a self,
+        ns: &'a str,
+        pod: &'a str,
+        container: &'a str,
         request: ExecRequest,
-    ) -> Result<Session, NodeError>;
+    ) -> BoxFuture<'a, Result<Session, NodeError>>;
     /// Connects to a port of a pod.
-    async fn dial(
-        &self,
-        ns: &str,
-        pod: &str,
+    fn dial<'a>(
+        &'a self,
+        ns: &'a str,
+        pod: &'a str,
         to: Destination,
         port: u16,
-    ) -> Result<Box<dyn Duplex>, NodeError>;
+    ) -> BoxFuture<'a, Result<Box<dyn Duplex>, NodeError>>;
     /// Carries packets of the node `from`, whose UDP does not get through, until the stream ends.
     ///
     /// # Errors
     /// 404 when that node is not known here.
-    async fn packets(&self, from: &str, stream: Box<dyn Duplex>) -> Result<(), NodeError>;
+    fn packets<'a>(&'a self, from: &'a str, stream: Box<dyn Duplex>) -> BoxFuture<'a, Result<(), NodeError>>;
     /// Serves a transfer stream to its end.
-    async fn transfer(&self, from: transfer::Caller, stream: Box<dyn Duplex>);
+    fn transfer(&self, from: transfer::Caller, stream: Box<dyn Duplex>) -> BoxFuture<'_, ()>;
     /// `/pods` as JSON (a PodList).
-    async fn pods(&self) -> Result<serde_json::Value, NodeError>;
+    fn pods(&self) -> BoxFuture<'_, Result<serde_json::Value, NodeError>>;
     /// Returns `/listeners` as JSON: the listening TCP addresses of the pods of one namespace or of all, by
     /// pod UID.
-    async fn listeners(&self, ns: Option<&str>) -> Result<serde_json::Value, NodeError>;
+    fn listeners<'a>(&'a self, ns: Option<&'a str>) -> BoxFuture<'a, Result<serde_json::Value, NodeError>>;
     /// `/metrics` in Prometheus text format.
-    async fn metrics(&self) -> String;
+    fn metrics(&self) -> BoxFuture<'_, String>;
     /// Returns `/metrics/probes` in Prometheus text format.
     fn probe_metrics(&self) -> String;
     /// Returns `/configz` as JSON.
     fn configuration(&self) -> String;
     /// The resource usage of the node and its pods.
-    async fn usage(&self, format: monitoring::UsageFormat) -> Result<String, NodeError>;
+    fn usage(&self, format: monitoring::UsageFormat) -> BoxFuture<'_, Result<String, NodeError>>;
     /// The listeners and routes of the built-in Ingress.
-    async fn ingress(&self) -> serde_json::Value;
+    fn ingress(&self) -> BoxFuture<'_, serde_json::Value>;
     /// Returns the proxy's counters for each port of each Service, for display.
-    async fn services(&self) -> serde_json::Value;
+    fn services(&self) -> BoxFuture<'_, serde_json::Value>;
     /// Returns the activity of the Services with these UIDs. Each UID comes with the withdrawal to wait for,
     /// if any.
-    async fn activity(&self, asked: BTreeMap<String, Option<String>>) -> serde_json::Value;
+    fn activity(&self, asked: BTreeMap<String, Option<String>>) -> BoxFuture<'_, serde_json::Value>;
 }

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use hyper::{body::Incoming, server, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -41,17 +41,15 @@ pub enum Caller {
 }
 
 /// Serves the requests of one subject, and decides what each caller may do.
-#[async_trait]
 pub trait Handler: Send + Sync {
     /// Answers a request. The body of an error is a JSON string.
-    async fn answer(&self, from: &Caller, request: Request<Incoming>) -> Response<Body>;
+    fn answer<'a>(&'a self, from: &'a Caller, request: Request<Incoming>) -> BoxFuture<'a, Response<Body>>;
 }
 
 /// Connects straight to other agents.
-#[async_trait]
 pub trait DirectDialer: Send + Sync {
     /// Returns a stream that the node has accepted.
-    async fn dial_transfer(&self, node: &str) -> io::Result<Box<dyn Duplex>>;
+    fn dial_transfer<'a>(&'a self, node: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Duplex>>>;
 }
 
 /// Both ends of this node's transfer streams.

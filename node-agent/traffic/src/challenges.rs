@@ -6,7 +6,7 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
 use skiff_ingress::{Challenges, Proxy};
@@ -75,23 +75,29 @@ impl Answers {
     }
 }
 
-#[async_trait]
 impl Challenges for Answers {
-    async fn answer(&self, host: &str, token: &str, site_address: Option<IpAddr>) -> Option<String> {
-        if !is_token(token) {
-            return None;
-        }
-        let arrived = Some(Instant::now());
-        let mut latest = self.latest.subscribe();
-        let settled = latest.wait_for(|reading| {
-            let is_fresh = reading.began >= arrived;
-            if !is_fresh {
-                self.demand.notify_one();
+    fn answer<'a>(
+        &'a self,
+        host: &'a str,
+        token: &'a str,
+        site_address: Option<IpAddr>,
+    ) -> BoxFuture<'a, Option<String>> {
+        Box::pin(async move {
+            if !is_token(token) {
+                return None;
             }
-            is_fresh || find(&reading.lines, host, token, site_address).is_some()
-        });
-        let reading = timeout(ANSWER_TIMEOUT, settled).await.ok()?.ok()?;
-        find(&reading.lines, host, token, site_address).map(str::to_owned)
+            let arrived = Some(Instant::now());
+            let mut latest = self.latest.subscribe();
+            let settled = latest.wait_for(|reading| {
+                let is_fresh = reading.began >= arrived;
+                if !is_fresh {
+                    self.demand.notify_one();
+                }
+                is_fresh || find(&reading.lines, host, token, site_address).is_some()
+            });
+            let reading = timeout(ANSWER_TIMEOUT, settled).await.ok()?.ok()?;
+            find(&reading.lines, host, token, site_address).map(str::to_owned)
+        })
     }
 }
 

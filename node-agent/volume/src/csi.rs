@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use k8s_openapi::{
     api::core::v1::{Container, PersistentVolumeSpec, Pod, ServiceAccountTokenProjection},
     apimachinery::pkg::apis::meta::v1::Time,
@@ -80,28 +80,35 @@ impl PodVolume {
     }
 }
 
-#[async_trait]
 impl Hooks for PodVolume {
-    async fn token(&self, audience: &str, seconds: Option<i64>) -> Result<Token, skiff_csi::Error> {
-        let wanted = ServiceAccountTokenProjection {
-            audience: Some(audience.to_owned()),
-            expiration_seconds: seconds,
-            ..Default::default()
-        };
-        let issued = payload::token(&self.context, &self.pod, &wanted).await;
-        let issued = issued.map_err(|error| skiff_csi::Error::Token(error.into()))?;
-        Ok(Token {
-            token: issued.text,
-            expiration_timestamp: Time(issued.expires_at),
+    fn token<'a>(
+        &'a self,
+        audience: &'a str,
+        seconds: Option<i64>,
+    ) -> BoxFuture<'a, Result<Token, skiff_csi::Error>> {
+        Box::pin(async move {
+            let wanted = ServiceAccountTokenProjection {
+                audience: Some(audience.to_owned()),
+                expiration_seconds: seconds,
+                ..Default::default()
+            };
+            let issued = payload::token(&self.context, &self.pod, &wanted).await;
+            let issued = issued.map_err(|error| skiff_csi::Error::Token(error.into()))?;
+            Ok(Token {
+                token: issued.text,
+                expiration_timestamp: Time(issued.expires_at),
+            })
         })
     }
 
-    async fn apply_fs_group(&self, path: PathBuf) {
-        if let Some(group) = FsGroup::from_pod(&self.pod) {
-            group
-                .apply_or_report(&self.context.node, &self.pod, &self.name, path)
-                .await;
-        }
+    fn apply_fs_group(&self, path: PathBuf) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(group) = FsGroup::from_pod(&self.pod) {
+                group
+                    .apply_or_report(&self.context.node, &self.pod, &self.name, path)
+                    .await;
+            }
+        })
     }
 
     fn measured(&self, bytes: Usage, inodes: Usage) {

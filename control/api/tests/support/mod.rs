@@ -11,6 +11,7 @@ use std::{
 use anyhow::Context;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -28,14 +29,18 @@ pub struct Identity {
 /// A `Join` that signs nothing, and takes the whole request for its key.
 struct MockJoin;
 
-#[async_trait::async_trait]
 impl Join for MockJoin {
-    async fn sign_node(&self, _: &str, _: &str, _: &str) -> Result<String, JoinError> {
-        Err(JoinError::Token)
+    fn sign_node<'a>(
+        &'a self,
+        _: &'a str,
+        _: &'a str,
+        _: &'a str,
+    ) -> BoxFuture<'a, Result<String, JoinError>> {
+        Box::pin(async move { Err(JoinError::Token) })
     }
 
-    async fn renew_node(&self, node: &str, _: &str) -> Result<String, JoinError> {
-        Ok(format!("certificate of {node}"))
+    fn renew_node<'a>(&'a self, node: &'a str, _: &'a str) -> BoxFuture<'a, Result<String, JoinError>> {
+        Box::pin(async move { Ok(format!("certificate of {node}")) })
     }
 
     fn authorities(&self) -> String {

@@ -16,11 +16,10 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{
     StreamExt as _,
-    future::join_all,
+    future::{BoxFuture, join_all},
     stream::{self, BoxStream},
 };
 use parking_lot::Mutex;
@@ -395,7 +394,6 @@ impl State {
     }
 }
 
-#[async_trait]
 impl Api for MemoryApi {
     fn kinds(&self) -> Vec<Arc<ResourceKind>> {
         self.kinds.borrow().clone()
@@ -408,25 +406,38 @@ impl Api for MemoryApi {
         .boxed()
     }
 
-    async fn get(&self, r: ResourceName<'_>, namespace: &str, name: &str) -> Result<Arc<Value>, ApiError> {
-        let r = leak(r);
-        let state = self.state.lock();
-        let found = state
-            .objects
-            .get(&path(r, namespace, name))
-            .map(|(_, v)| v.clone());
-        found.ok_or_else(|| error(404, "NotFound", format!("{} \"{name}\" not found", r.plural)))
+    fn get<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        namespace: &'a str,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Arc<Value>, ApiError>> {
+        Box::pin(async move {
+            let r = leak(r);
+            let state = self.state.lock();
+            let found = state
+                .objects
+                .get(&path(r, namespace, name))
+                .map(|(_, v)| v.clone());
+            found.ok_or_else(|| error(404, "NotFound", format!("{} \"{name}\" not found", r.plural)))
+        })
     }
 
-    async fn list(&self, r: ResourceName<'_>, namespace: &str) -> Result<Vec<Arc<Value>>, ApiError> {
-        let r = leak(r);
-        let prefix = path(r, "", "").0;
-        let state = self.state.lock();
-        let found = state
-            .objects
-            .iter()
-            .filter(|((p, ns, _), _)| *p == prefix && (namespace.is_empty() || ns == namespace));
-        Ok(found.map(|(_, (_, v))| v.clone()).collect())
+    fn list<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
+        Box::pin(async move {
+            let r = leak(r);
+            let prefix = path(r, "", "").0;
+            let state = self.state.lock();
+            let found = state
+                .objects
+                .iter()
+                .filter(|((p, ns, _), _)| *p == prefix && (namespace.is_empty() || ns == namespace));
+            Ok(found.map(|(_, (_, v))| v.clone()).collect())
+        })
     }
 
     fn watch(&self, r: ResourceName<'_>, wanted: Wanted) -> BoxStream<'static, Vec<WatchEvent>> {
@@ -450,112 +461,152 @@ impl Api for MemoryApi {
         batches.boxed()
     }
 
-    async fn create(&self, r: ResourceName<'_>, object: Value) -> Result<bytes::Bytes, ApiError> {
-        let r = leak(r);
-        self.admit(r, owner(&object), "").await;
-        self.spend()?;
-        Ok(self.insert(r, object)?.to_string().into())
+    fn create<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        object: Value,
+    ) -> BoxFuture<'a, Result<bytes::Bytes, ApiError>> {
+        Box::pin(async move {
+            let r = leak(r);
+            self.admit(r, owner(&object), "").await;
+            self.spend()?;
+            Ok(self.insert(r, object)?.to_string().into())
+        })
     }
 
-    async fn update(&self, r: ResourceName<'_>, _: &str, object: &Value) -> Result<Arc<Value>, ApiError> {
-        let r = leak(r);
-        let (_, namespace, name) = id_of(r, object);
-        self.admit(r, &namespace, &name).await;
-        self.spend()?;
-        let mut state = self.state.lock();
-        let Some((_, old)) = state.objects.get(&path(r, &namespace, &name)).cloned() else {
-            return Err(error(404, "NotFound", "not found"));
-        };
-        if object["metadata"]["resourceVersion"] != old["metadata"]["resourceVersion"] {
-            return Err(error(409, "Conflict", "the object has been modified"));
-        }
-        Ok(state.store(r, &old, object.clone()))
+    fn update<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        _: &'a str,
+        object: &'a Value,
+    ) -> BoxFuture<'a, Result<Arc<Value>, ApiError>> {
+        Box::pin(async move {
+            let r = leak(r);
+            let (_, namespace, name) = id_of(r, object);
+            self.admit(r, &namespace, &name).await;
+            self.spend()?;
+            let mut state = self.state.lock();
+            let Some((_, old)) = state.objects.get(&path(r, &namespace, &name)).cloned() else {
+                return Err(error(404, "NotFound", "not found"));
+            };
+            if object["metadata"]["resourceVersion"] != old["metadata"]["resourceVersion"] {
+                return Err(error(409, "Conflict", "the object has been modified"));
+            }
+            Ok(state.store(r, &old, object.clone()))
+        })
     }
 
-    async fn patch(
-        &self,
-        r: ResourceName<'_>,
-        namespace: &str,
-        name: &str,
-        subresource: &str,
-        patch: &Value,
-    ) -> Result<bytes::Bytes, ApiError> {
-        let r = leak(r);
-        self.admit(r, namespace, name).await;
-        self.spend()?;
-        let mut state = self.state.lock();
-        let Some((_, old)) = state.objects.get(&path(r, namespace, name)).cloned() else {
-            return Err(error(
-                404,
-                "NotFound",
-                format!("{} \"{name}\" not found", r.plural),
-            ));
-        };
-        for precondition in ["resourceVersion", "uid"] {
-            let wanted = &patch["metadata"][precondition];
-            if !wanted.is_null() && *wanted != old["metadata"][precondition] {
-                return Err(error(409, "Conflict", format!("{precondition} differs")));
-            }
-        }
-        let mut new = (*old).clone();
-        merge(&mut new, patch);
-        // A status write leaves the spec alone, and the other way round.
-        if subresource == "status" {
-            let status = new["status"].take();
-            let annotations = new["metadata"]["annotations"].take();
-            new = (*old).clone();
-            new["status"] = status;
-            if !annotations.is_null() {
-                new["metadata"]["annotations"] = annotations;
-            }
-        } else if r.plural != "events" {
-            match old.get("status") {
-                Some(status) => new["status"] = status.clone(),
-                None => {
-                    new.as_object_mut().map(|o| o.remove("status"));
+    fn patch<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        namespace: &'a str,
+        name: &'a str,
+        subresource: &'a str,
+        patch: &'a Value,
+    ) -> BoxFuture<'a, Result<bytes::Bytes, ApiError>> {
+        Box::pin(async move {
+            let r = leak(r);
+            self.admit(r, namespace, name).await;
+            self.spend()?;
+            let mut state = self.state.lock();
+            let Some((_, old)) = state.objects.get(&path(r, namespace, name)).cloned() else {
+                return Err(error(
+                    404,
+                    "NotFound",
+                    format!("{} \"{name}\" not found", r.plural),
+                ));
+            };
+            for precondition in ["resourceVersion", "uid"] {
+                let wanted = &patch["metadata"][precondition];
+                if !wanted.is_null() && *wanted != old["metadata"][precondition] {
+                    return Err(error(409, "Conflict", format!("{precondition} differs")));
                 }
             }
-        }
-        Ok(state.store(r, &old, new).to_string().into())
+            let mut new = (*old).clone();
+            merge(&mut new, patch);
+            // A status write leaves the spec alone, and the other way round.
+            if subresource == "status" {
+                let status = new["status"].take();
+                let annotations = new["metadata"]["annotations"].take();
+                new = (*old).clone();
+                new["status"] = status;
+                if !annotations.is_null() {
+                    new["metadata"]["annotations"] = annotations;
+                }
+            } else if r.plural != "events" {
+                match old.get("status") {
+                    Some(status) => new["status"] = status.clone(),
+                    None => {
+                        new.as_object_mut().map(|o| o.remove("status"));
+                    }
+                }
+            }
+            Ok(state.store(r, &old, new).to_string().into())
+        })
     }
 
-    async fn delete(
-        &self,
-        r: ResourceName<'_>,
-        namespace: &str,
-        name: &str,
-        options: &DeleteOptions,
-    ) -> Result<(), ApiError> {
-        let r = leak(r);
-        self.admit(r, namespace, name).await;
-        self.spend()?;
-        self.state.lock().delete(r, namespace, name, options)
+    fn delete<'a>(
+        &'a self,
+        r: ResourceName<'a>,
+        namespace: &'a str,
+        name: &'a str,
+        options: &'a DeleteOptions,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move {
+            let r = leak(r);
+            self.admit(r, namespace, name).await;
+            self.spend()?;
+            self.state.lock().delete(r, namespace, name, options)
+        })
     }
 
     /// Budgets are not modelled. A pod with the label `unevictable` is refused.
-    async fn evict(&self, namespace: &str, name: &str, uid: &str) -> Result<(), ApiError> {
-        let pods = resource_of::<k8s_openapi::api::core::v1::Pod>();
-        if self.get(pods, namespace, name).await?["metadata"]["labels"]["unevictable"].is_string() {
-            return Err(error(429, "TooManyRequests", "the budget is exhausted"));
-        }
-        let options = DeleteOptions {
-            uid: Some(uid.into()),
-            ..DeleteOptions::default()
-        };
-        self.delete(pods, namespace, name, &options).await
+    fn evict<'a>(
+        &'a self,
+        namespace: &'a str,
+        name: &'a str,
+        uid: &'a str,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move {
+            let pods = resource_of::<k8s_openapi::api::core::v1::Pod>();
+            if self.get(pods, namespace, name).await?["metadata"]["labels"]["unevictable"].is_string() {
+                return Err(error(429, "TooManyRequests", "the budget is exhausted"));
+            }
+            let options = DeleteOptions {
+                uid: Some(uid.into()),
+                ..DeleteOptions::default()
+            };
+            self.delete(pods, namespace, name, &options).await
+        })
     }
 
     /// No subresource but `status` is modelled.
-    async fn scale(&self, _: ResourceName<'_>, _: &str, _: &str) -> Result<Option<Value>, ApiError> {
-        Ok(None)
+    fn scale<'a>(
+        &'a self,
+        _: ResourceName<'a>,
+        _: &'a str,
+        _: &'a str,
+    ) -> BoxFuture<'a, Result<Option<Value>, ApiError>> {
+        Box::pin(async move { Ok(None) })
     }
 
-    async fn update_scale(&self, _: ResourceName<'_>, _: &str, _: &str, _: &Value) -> Result<(), ApiError> {
-        Err(error(404, "NotFound", "no resource has a scale subresource"))
+    fn update_scale<'a>(
+        &'a self,
+        _: ResourceName<'a>,
+        _: &'a str,
+        _: &'a str,
+        _: &'a Value,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move { Err(error(404, "NotFound", "no resource has a scale subresource")) })
     }
 
-    async fn metrics(&self, group: &str, _: &[&str], _: &[(&str, &str)]) -> Result<Value, ApiError> {
-        Err(error(503, "ServiceUnavailable", format!("{group} is not served")))
+    fn metrics<'a>(
+        &'a self,
+        group: &'a str,
+        _: &'a [&'a str],
+        _: &'a [(&'a str, &'a str)],
+    ) -> BoxFuture<'a, Result<Value, ApiError>> {
+        Box::pin(async move { Err(error(503, "ServiceUnavailable", format!("{group} is not served"))) })
     }
 
     /// Sleep is not modelled, because it depends on the real server's transactions and admission.
@@ -573,41 +624,47 @@ impl Api for MemoryApi {
         })
     }
 
-    async fn commit_sleep(&self, _: &str, _: &Transition) -> Result<Vec<Arc<Value>>, ApiError> {
-        Err(error(503, "ServiceUnavailable", "no Service can sleep"))
+    fn commit_sleep<'a>(
+        &'a self,
+        _: &'a str,
+        _: &'a Transition,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
+        Box::pin(async move { Err(error(503, "ServiceUnavailable", "no Service can sleep")) })
     }
 
-    async fn restore_abandoned(&self, _: &str) -> Result<(), ApiError> {
-        Ok(())
+    fn restore_abandoned<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move { Ok(()) })
     }
 
-    async fn activity(&self, _: &str, _: &Questions) -> Result<Reports, ApiError> {
-        Ok(Reports::new())
+    fn activity<'a>(&'a self, _: &'a str, _: &'a Questions) -> BoxFuture<'a, Result<Reports, ApiError>> {
+        Box::pin(async move { Ok(Reports::new()) })
     }
 
-    async fn bind(&self, bindings: &[Binding]) -> Vec<Result<(), ApiError>> {
-        let r = resource_of::<k8s_openapi::api::core::v1::Pod>();
-        join_all(bindings.iter().map(|b| self.admit(r, &b.namespace, &b.name))).await;
-        if let Err(error) = self.spend() {
-            return bindings.iter().map(|_| Err(error.clone())).collect();
-        }
-        let mut state = self.state.lock();
-        state.binds += 1;
-        let bind = |b: &Binding| {
-            let Some((_, old)) = state.objects.get(&path(r, &b.namespace, &b.name)).cloned() else {
-                return Err(error(404, "NotFound", "not found"));
-            };
-            if old["metadata"]["uid"] != b.uid.as_str() || old["spec"]["nodeName"].is_string() {
-                return Err(error(409, "Conflict", "the pod is bound already"));
+    fn bind<'a>(&'a self, bindings: &'a [Binding]) -> BoxFuture<'a, Vec<Result<(), ApiError>>> {
+        Box::pin(async move {
+            let r = resource_of::<k8s_openapi::api::core::v1::Pod>();
+            join_all(bindings.iter().map(|b| self.admit(r, &b.namespace, &b.name))).await;
+            if let Err(error) = self.spend() {
+                return bindings.iter().map(|_| Err(error.clone())).collect();
             }
-            let mut new = (*old).clone();
-            new["spec"]["nodeName"] = json!(b.node);
-            let scheduled = json!({"type": "PodScheduled", "status": "True"});
-            new["status"]["conditions"] = json!([scheduled]);
-            state.store(r, &old, new);
-            Ok(())
-        };
-        bindings.iter().map(bind).collect()
+            let mut state = self.state.lock();
+            state.binds += 1;
+            let bind = |b: &Binding| {
+                let Some((_, old)) = state.objects.get(&path(r, &b.namespace, &b.name)).cloned() else {
+                    return Err(error(404, "NotFound", "not found"));
+                };
+                if old["metadata"]["uid"] != b.uid.as_str() || old["spec"]["nodeName"].is_string() {
+                    return Err(error(409, "Conflict", "the pod is bound already"));
+                }
+                let mut new = (*old).clone();
+                new["spec"]["nodeName"] = json!(b.node);
+                let scheduled = json!({"type": "PodScheduled", "status": "True"});
+                new["status"]["conditions"] = json!([scheduled]);
+                state.store(r, &old, new);
+                Ok(())
+            };
+            bindings.iter().map(bind).collect()
+        })
     }
 }
 

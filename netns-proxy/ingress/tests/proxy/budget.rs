@@ -2,7 +2,7 @@
 
 use std::{io, net::SocketAddr, sync::Arc};
 
-use futures::{StreamExt as _, stream::FuturesUnordered};
+use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use skiff_ingress::{Config, Connector, IngressPorts, Proxy, Reach};
 use skiff_netns_proxy::remote::Connection;
 use skiff_socket::budget::{Budget, Holder, Pool};
@@ -124,19 +124,20 @@ async fn streams_beyond_the_share_get_503_and_open_no_backend_connection() {
 #[derive(Default)]
 struct Exhausted(parking_lot::Mutex<Vec<SocketAddr>>);
 
-#[async_trait::async_trait]
 impl Connector for Exhausted {
-    async fn connect(&self, backend: SocketAddr, _: Reach) -> io::Result<Connection> {
-        const EMFILE: i32 = 24;
-        let is_short = {
-            let mut asked = self.0.lock();
-            asked.push(backend);
-            asked[0] == backend
-        };
-        if is_short {
-            return Err(io::Error::from_raw_os_error(EMFILE));
-        }
-        TcpStream::connect(backend).await.map(Connection::Socket)
+    fn connect(&self, backend: SocketAddr, _: Reach) -> BoxFuture<'_, io::Result<Connection>> {
+        Box::pin(async move {
+            const EMFILE: i32 = 24;
+            let is_short = {
+                let mut asked = self.0.lock();
+                asked.push(backend);
+                asked[0] == backend
+            };
+            if is_short {
+                return Err(io::Error::from_raw_os_error(EMFILE));
+            }
+            TcpStream::connect(backend).await.map(Connection::Socket)
+        })
     }
 }
 

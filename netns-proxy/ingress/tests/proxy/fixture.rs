@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::channel::mpsc;
+use futures::{channel::mpsc, future::BoxFuture};
 use http::{Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, Full, StreamBody, combinators::BoxBody};
@@ -53,23 +53,24 @@ struct Loopback {
     generation: Arc<Mutex<Option<u32>>>,
 }
 
-#[async_trait::async_trait]
 impl Connector for Loopback {
-    async fn connect(&self, backend: SocketAddr, reach: Reach) -> io::Result<Connection> {
-        if self.generation(backend, reach).is_none() {
-            return Err(io::ErrorKind::PermissionDenied.into());
-        }
-        match backend {
-            UNRESPONSIVE => return std::future::pending().await,
-            DENIED => return Err(io::ErrorKind::PermissionDenied.into()),
-            UNROUTABLE => return Err(io::ErrorKind::HostUnreachable.into()),
-            _ => {}
-        }
-        let stream = TcpStream::connect(backend).await?;
-        Ok(if self.relayed {
-            Connection::Stream(Box::new(stream))
-        } else {
-            Connection::Socket(stream)
+    fn connect(&self, backend: SocketAddr, reach: Reach) -> BoxFuture<'_, io::Result<Connection>> {
+        Box::pin(async move {
+            if self.generation(backend, reach).is_none() {
+                return Err(io::ErrorKind::PermissionDenied.into());
+            }
+            match backend {
+                UNRESPONSIVE => return std::future::pending().await,
+                DENIED => return Err(io::ErrorKind::PermissionDenied.into()),
+                UNROUTABLE => return Err(io::ErrorKind::HostUnreachable.into()),
+                _ => {}
+            }
+            let stream = TcpStream::connect(backend).await?;
+            Ok(if self.relayed {
+                Connection::Stream(Box::new(stream))
+            } else {
+                Connection::Socket(stream)
+            })
         })
     }
 

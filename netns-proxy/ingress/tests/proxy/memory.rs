@@ -9,7 +9,7 @@ use std::{
     },
 };
 
-use futures::{StreamExt as _, stream::FuturesUnordered};
+use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use http::{Method, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -39,11 +39,12 @@ const WAITING_PATHS: [&str; 3] = ["/.well-known/acme-challenge/token", "/guarded
 #[derive(Default)]
 struct Waiting(AtomicUsize);
 
-#[async_trait::async_trait]
 impl Challenges for Waiting {
-    async fn answer(&self, _: &str, _: &str, _: Option<IpAddr>) -> Option<String> {
-        self.0.fetch_add(1, SeqCst);
-        pending().await
+    fn answer<'a>(&'a self, _: &'a str, _: &'a str, _: Option<IpAddr>) -> BoxFuture<'a, Option<String>> {
+        Box::pin(async move {
+            self.0.fetch_add(1, SeqCst);
+            pending().await
+        })
     }
 }
 

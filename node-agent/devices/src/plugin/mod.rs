@@ -6,6 +6,7 @@ mod socket;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use prost::Message;
 use skiff_plugins::{CallError, Client, Handler, Plugin, Refusal};
 use skiff_support::Backoff;
@@ -324,30 +325,33 @@ impl Devices {
     }
 }
 
-#[async_trait::async_trait]
 impl Handler for Devices {
     fn plugin_type(&self) -> &'static str {
         "DevicePlugin"
     }
 
-    async fn register(&self, plugin: &Plugin) -> Result<(), Refusal> {
-        let Plugin {
-            name,
-            versions,
-            client,
-            ..
-        } = plugin.clone();
-        Ok(self.connect(name, versions, client, Origin::Registry).await?)
+    fn register<'a>(&'a self, plugin: &'a Plugin) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async move {
+            let Plugin {
+                name,
+                versions,
+                client,
+                ..
+            } = plugin.clone();
+            Ok(self.connect(name, versions, client, Origin::Registry).await?)
+        })
     }
 
-    async fn deregister(&self, plugin: &Plugin) {
-        if let Some(PluginState {
-            connection: Ok(connection),
-            ..
-        }) = self.0.state.borrow().plugins.get(&plugin.name)
-            && connection.client == plugin.client
-        {
-            connection.ended.cancel();
-        }
+    fn deregister<'a>(&'a self, plugin: &'a Plugin) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            if let Some(PluginState {
+                connection: Ok(connection),
+                ..
+            }) = self.0.state.borrow().plugins.get(&plugin.name)
+                && connection.client == plugin.client
+            {
+                connection.ended.cancel();
+            }
+        })
     }
 }

@@ -3,22 +3,23 @@
 
 use std::{error::Error, net::SocketAddr, time::Instant};
 
+use futures::future::BoxFuture;
+
 use super::{Registries, endpoint::Location};
 
 /// Knows who listens at the cluster's addresses.
-#[async_trait::async_trait]
 pub trait ListenerCheck: Send + Sync {
     /// Checks the server at `address`, which a URL calls `host`, for connections that began at `since` or
     /// later.
     ///
     /// # Errors
     /// The server may be a tenant's. The text says how to allow it.
-    async fn check(
-        &self,
-        host: &str,
+    fn check<'a>(
+        &'a self,
+        host: &'a str,
         address: SocketAddr,
         since: Instant,
-    ) -> Result<(), Box<dyn Error + Send + Sync>>;
+    ) -> BoxFuture<'a, Result<(), Box<dyn Error + Send + Sync>>>;
 }
 
 /// Returns the hosts and ports of the configured registries and mirrors that no certificate vouches for. It

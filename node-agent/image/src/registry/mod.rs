@@ -29,6 +29,7 @@ mod settings;
 mod tests;
 mod tls;
 
+use futures::future::BoxFuture;
 use reqwest::StatusCode;
 
 pub use self::{
@@ -75,50 +76,49 @@ pub async fn resolve(store: &ImageStore, reference: &Reference, keyring: &Keyrin
 }
 
 /// The work of a try.
-#[async_trait::async_trait]
 trait Operation {
     type Output: Send;
     /// Whether the work goes beyond resolving the name.
     const FETCHES_CONTENT: bool;
 
     /// Does the work. Also returns the digests that the name leads to, outermost first.
-    async fn run(puller: &Puller<'_>) -> Result<(Self::Output, Vec<String>), Error>;
+    fn run<'a>(puller: &'a Puller<'a>) -> BoxFuture<'a, Result<(Self::Output, Vec<String>), Error>>;
 }
 
 struct WholeImage;
 
-#[async_trait::async_trait]
 impl Operation for WholeImage {
     type Output = Image;
     const FETCHES_CONTENT: bool = true;
 
-    async fn run(puller: &Puller<'_>) -> Result<(Image, Vec<String>), Error> {
-        puller.pull().await
+    fn run<'a>(puller: &'a Puller<'a>) -> BoxFuture<'a, Result<(Image, Vec<String>), Error>> {
+        Box::pin(async move { puller.pull().await })
     }
 }
 
 struct DigestOnly;
 
-#[async_trait::async_trait]
 impl Operation for DigestOnly {
     type Output = String;
     const FETCHES_CONTENT: bool = false;
 
-    async fn run(puller: &Puller<'_>) -> Result<(String, Vec<String>), Error> {
-        let session = &puller.session;
-        let name = puller.tag_or_digest();
-        let failed = |error| puller.failed(FETCH_MANIFEST, error);
-        let digest = match session.manifest_digest(name).await.map_err(failed)? {
-            Some(digest) => digest,
-            None => {
-                let bytes = session.document("manifests", name).await.map_err(failed)?;
-                // A web server may answer every path with its start page.
-                let checked = manifest::check_document(&bytes);
-                checked.map_err(|error| puller.pull.pull_error("read the manifest", error))?;
-                manifest::sha256(&bytes)
-            }
-        };
-        Ok((digest.clone(), vec![digest]))
+    fn run<'a>(puller: &'a Puller<'a>) -> BoxFuture<'a, Result<(String, Vec<String>), Error>> {
+        Box::pin(async move {
+            let session = &puller.session;
+            let name = puller.tag_or_digest();
+            let failed = |error| puller.failed(FETCH_MANIFEST, error);
+            let digest = match session.manifest_digest(name).await.map_err(failed)? {
+                Some(digest) => digest,
+                None => {
+                    let bytes = session.document("manifests", name).await.map_err(failed)?;
+                    // A web server may answer every path with its start page.
+                    let checked = manifest::check_document(&bytes);
+                    checked.map_err(|error| puller.pull.pull_error("read the manifest", error))?;
+                    manifest::sha256(&bytes)
+                }
+            };
+            Ok((digest.clone(), vec![digest]))
+        })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::{io, sync::Arc};
 
+use futures::future::BoxFuture;
 use skiff_protocol::image::Turn;
 
 use super::mock::{Request, Response, Server, serve};
@@ -13,15 +14,16 @@ use crate::{
 /// The other node, if there is one. Each node pulls from the registry itself.
 struct Neighbour(Option<ImageStore>);
 
-#[async_trait::async_trait]
 impl Peers for Neighbour {
-    async fn enlist(&self, _: &BlobKey, _: Option<&str>) -> Turn {
-        Turn::First
+    fn enlist<'a>(&'a self, _: &'a BlobKey, _: Option<&'a str>) -> BoxFuture<'a, Turn> {
+        Box::pin(async move { Turn::First })
     }
 
-    async fn read(&self, _: &str, blob: &BlobKey, offset: u64) -> io::Result<Chunks> {
-        let store = self.0.as_ref().ok_or(io::ErrorKind::NotFound)?;
-        Ok(store.open_blob(blob)?.chunks(offset))
+    fn read<'a>(&'a self, _: &'a str, blob: &'a BlobKey, offset: u64) -> BoxFuture<'a, io::Result<Chunks>> {
+        Box::pin(async move {
+            let store = self.0.as_ref().ok_or(io::ErrorKind::NotFound)?;
+            Ok(store.open_blob(blob)?.chunks(offset))
+        })
     }
 
     fn request_scrub(&self, _: &str, _: &str) {}

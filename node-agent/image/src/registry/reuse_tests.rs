@@ -2,7 +2,7 @@
 
 use std::{fs, io, sync::Arc};
 
-use futures::StreamExt as _;
+use futures::{StreamExt as _, future::BoxFuture};
 use serde_json::Value;
 use skiff_protocol::image::Turn;
 
@@ -71,15 +71,16 @@ fn remove_receipts(store: &ImageStore) {
 /// A node that holds the blobs of a cluster image.
 struct Holder(Blobs);
 
-#[async_trait::async_trait]
 impl Peers for Holder {
-    async fn enlist(&self, _: &BlobKey, _: Option<&str>) -> Turn {
-        Turn::Alone
+    fn enlist<'a>(&'a self, _: &'a BlobKey, _: Option<&'a str>) -> BoxFuture<'a, Turn> {
+        Box::pin(async move { Turn::Alone })
     }
 
-    async fn read(&self, _: &str, blob: &BlobKey, _: u64) -> io::Result<Chunks> {
-        let bytes = bytes::Bytes::from(self.0.0[blob.id()].clone());
-        Ok(futures::stream::iter([Ok(bytes)]).boxed())
+    fn read<'a>(&'a self, _: &'a str, blob: &'a BlobKey, _: u64) -> BoxFuture<'a, io::Result<Chunks>> {
+        Box::pin(async move {
+            let bytes = bytes::Bytes::from(self.0.0[blob.id()].clone());
+            Ok(futures::stream::iter([Ok(bytes)]).boxed())
+        })
     }
 
     fn request_scrub(&self, _: &str, _: &str) {}

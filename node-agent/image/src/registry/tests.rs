@@ -1,5 +1,6 @@
 use std::{fs, sync::Arc};
 
+use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
 use super::mock::{Request, Response, Server, serve};
@@ -709,21 +710,22 @@ async fn pull_and_import_give_the_same_names() {
 /// Refuses one port, from the check with this number on.
 struct Tenant(u16, usize, parking_lot::Mutex<usize>);
 
-#[async_trait::async_trait]
 impl crate::ListenerCheck for Tenant {
-    async fn check(
-        &self,
-        _: &str,
+    fn check<'a>(
+        &'a self,
+        _: &'a str,
         address: std::net::SocketAddr,
         _: std::time::Instant,
-    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-        let mut checks = self.2.lock();
-        *checks += usize::from(address.port() == self.0);
-        if address.port() == self.0 && *checks >= self.1 {
-            Err("a tenant listens".into())
-        } else {
-            Ok(())
-        }
+    ) -> BoxFuture<'a, Result<(), Box<dyn std::error::Error + Send + Sync>>> {
+        Box::pin(async move {
+            let mut checks = self.2.lock();
+            *checks += usize::from(address.port() == self.0);
+            if address.port() == self.0 && *checks >= self.1 {
+                Err("a tenant listens".into())
+            } else {
+                Ok(())
+            }
+        })
     }
 }
 

@@ -41,7 +41,7 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use ipnet::{IpNet, Ipv4Net};
 use skiff_netns_proxy::{
     Counts, Failure, FailureKind, Frontend, Protocol, RoundRobin, Translator, netns::Namespace,
@@ -260,7 +260,6 @@ impl Translation {
     }
 }
 
-#[async_trait]
 impl Translator for Translation {
     fn reaches(&self, protocol: Protocol, backend: IpAddr) -> bool {
         let IpAddr::V4(v4) = backend else { return false };
@@ -275,111 +274,123 @@ impl Translator for Translation {
         }
     }
 
-    async fn set(&self, changes: &[(Frontend, RoundRobin)]) -> Vec<io::Result<()>> {
-        self.change(&mut *self.frontends.lock().await, changes).await
+    fn set<'a>(&'a self, changes: &'a [(Frontend, RoundRobin)]) -> BoxFuture<'a, Vec<io::Result<()>>> {
+        Box::pin(async move { self.change(&mut *self.frontends.lock().await, changes).await })
     }
 
-    async fn watch(&self, frontends: &[Frontend], excluded: Option<Vec<IpNet>>) -> io::Result<()> {
-        self.set_watched(frontends, excluded).await
+    fn watch<'a>(
+        &'a self,
+        frontends: &'a [Frontend],
+        excluded: Option<Vec<IpNet>>,
+    ) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(self.set_watched(frontends, excluded))
     }
 
-    async fn idle_times(&self) -> io::Result<HashMap<Frontend, Duration>> {
-        self.idle_frontends().await
+    fn idle_times(&self) -> BoxFuture<'_, io::Result<HashMap<Frontend, Duration>>> {
+        Box::pin(self.idle_frontends())
     }
 
-    async fn failure(&self) -> io::Result<Failure> {
-        let log = self.log.lock().clone().ok_or(io::ErrorKind::NotConnected)?;
-        loop {
-            if let Some(failure) = self.parse_failure(log.next().await?).await {
-                return Ok(failure);
+    fn failure(&self) -> BoxFuture<'_, io::Result<Failure>> {
+        Box::pin(async move {
+            let log = self.log.lock().clone().ok_or(io::ErrorKind::NotConnected)?;
+            loop {
+                if let Some(failure) = self.parse_failure(log.next().await?).await {
+                    return Ok(failure);
+                }
             }
-        }
+        })
     }
 
-    async fn retry(&self, failure: Failure) {
-        let Some(packet::Ends { client, .. }) = packet::ends(&failure.packet) else {
-            return;
-        };
-        let frontend = failure.frontend;
-        let first = match failure.kind {
-            FailureKind::Silent => {
-                self.forget(frontend, client).await;
-                packet::redirected(&failure.packet, frontend.address)
-            }
-            FailureKind::Refused | FailureKind::Reset => packet::first(&failure.packet, frontend.address),
-            FailureKind::Denied => None,
-        };
-        // From the client's own namespace, as its first packet came.
-        let pod = self
-            .clients
-            .read()
-            .get(client.ip())
-            .map(|pod| Arc::clone(&pod.namespace));
-        let (Some(first), Some(pod)) = (first, pod) else {
-            return;
-        };
-        let sent = pod.run(move || send(&first, frontend.address)).await;
-        if let Err(error) = sent.flatten() {
-            // The client will retransmit.
-            debug!(%error, "failed to resend the first packet of a connection");
-        }
-    }
-
-    async fn connect_times(&self) -> io::Result<Vec<(Frontend, Duration)>> {
-        let taken = self.times.lock().await;
-        let times = self
-            .in_node(|| nftables::take_spans(table::TABLE, table::TIMES))
-            .await?;
-        drop(taken);
-        let frontends = self.frontends.lock().await;
-        let of_frontends = times
-            .into_iter()
-            .filter_map(|(number, time)| Some((frontends.get(&number)?.0, time)));
-        Ok(of_frontends.collect())
-    }
-
-    async fn counts(&self) -> io::Result<HashMap<Frontend, Counts>> {
-        let denials = self.denials.clone();
-        let read = self.in_node(move || {
-            // Denials are read first, so that each of them is among the connections.
-            denials.collect();
-            Ok((ChainCounters::read()?, conntrack::open()?))
-        });
-        let (counted, entries) = read.await?;
-        let mut counts: HashMap<Frontend, Counts> = HashMap::new();
-        let mut frontends = self.frontends.lock().await;
-        self.charge_denials(&mut frontends);
-        for (number, (frontend, translated)) in frontends.iter() {
-            let headers = match frontend.protocol {
-                Protocol::Tcp => TCP_HEADERS,
-                Protocol::Udp => UDP_HEADERS,
+    fn retry(&self, failure: Failure) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let Some(packet::Ends { client, .. }) = packet::ends(&failure.packet) else {
+                return;
             };
-            let [received, sent] = counted.data(*number, headers);
-            let given: HashMap<_, _> = translated
-                .round_robin
-                .backends
-                .iter()
-                .map(|backend| (*backend, counted.connections(*number, *backend)))
-                .collect();
-            let connections = translated.earlier + given.values().sum::<u64>();
-            let entry = Counts {
-                received,
-                sent,
-                connections,
-                failures: counted.lost(*number) + translated.denied,
-                given,
-                denied: translated.denied_by_backend.clone(),
-                in_flight: HashMap::new(),
+            let frontend = failure.frontend;
+            let first = match failure.kind {
+                FailureKind::Silent => {
+                    self.forget(frontend, client).await;
+                    packet::redirected(&failure.packet, frontend.address)
+                }
+                FailureKind::Refused | FailureKind::Reset => packet::first(&failure.packet, frontend.address),
+                FailureKind::Denied => None,
             };
-            counts.insert(*frontend, entry);
-        }
-        for entry in entries {
-            let frontend = frontends.get(&entry.mark).map(|(frontend, _)| frontend);
-            if let Some(counts) = frontend.and_then(|frontend| counts.get_mut(frontend)) {
-                *counts.in_flight.entry(entry.backend).or_default() += 1;
+            // From the client's own namespace, as its first packet came.
+            let pod = self
+                .clients
+                .read()
+                .get(client.ip())
+                .map(|pod| Arc::clone(&pod.namespace));
+            let (Some(first), Some(pod)) = (first, pod) else {
+                return;
+            };
+            let sent = pod.run(move || send(&first, frontend.address)).await;
+            if let Err(error) = sent.flatten() {
+                // The client will retransmit.
+                debug!(%error, "failed to resend the first packet of a connection");
             }
-        }
-        Ok(counts)
+        })
+    }
+
+    fn connect_times(&self) -> BoxFuture<'_, io::Result<Vec<(Frontend, Duration)>>> {
+        Box::pin(async move {
+            let taken = self.times.lock().await;
+            let times = self
+                .in_node(|| nftables::take_spans(table::TABLE, table::TIMES))
+                .await?;
+            drop(taken);
+            let frontends = self.frontends.lock().await;
+            let of_frontends = times
+                .into_iter()
+                .filter_map(|(number, time)| Some((frontends.get(&number)?.0, time)));
+            Ok(of_frontends.collect())
+        })
+    }
+
+    fn counts(&self) -> BoxFuture<'_, io::Result<HashMap<Frontend, Counts>>> {
+        Box::pin(async move {
+            let denials = self.denials.clone();
+            let read = self.in_node(move || {
+                // Denials are read first, so that each of them is among the connections.
+                denials.collect();
+                Ok((ChainCounters::read()?, conntrack::open()?))
+            });
+            let (counted, entries) = read.await?;
+            let mut counts: HashMap<Frontend, Counts> = HashMap::new();
+            let mut frontends = self.frontends.lock().await;
+            self.charge_denials(&mut frontends);
+            for (number, (frontend, translated)) in frontends.iter() {
+                let headers = match frontend.protocol {
+                    Protocol::Tcp => TCP_HEADERS,
+                    Protocol::Udp => UDP_HEADERS,
+                };
+                let [received, sent] = counted.data(*number, headers);
+                let given: HashMap<_, _> = translated
+                    .round_robin
+                    .backends
+                    .iter()
+                    .map(|backend| (*backend, counted.connections(*number, *backend)))
+                    .collect();
+                let connections = translated.earlier + given.values().sum::<u64>();
+                let entry = Counts {
+                    received,
+                    sent,
+                    connections,
+                    failures: counted.lost(*number) + translated.denied,
+                    given,
+                    denied: translated.denied_by_backend.clone(),
+                    in_flight: HashMap::new(),
+                };
+                counts.insert(*frontend, entry);
+            }
+            for entry in entries {
+                let frontend = frontends.get(&entry.mark).map(|(frontend, _)| frontend);
+                if let Some(counts) = frontend.and_then(|frontend| counts.get_mut(frontend)) {
+                    *counts.in_flight.entry(entry.backend).or_default() += 1;
+                }
+            }
+            Ok(counts)
+        })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{StreamExt as _, TryStreamExt as _, future::BoxFuture};
 use http::{Method, Request};
 use http_body_util::BodyExt as _;
 use serde::{Serialize, de::DeserializeOwned};
@@ -117,14 +117,15 @@ impl Cluster {
     }
 }
 
-#[async_trait::async_trait]
 impl Peers for Cluster {
-    async fn enlist(&self, blob: &BlobKey, failed: Option<&str>) -> Turn {
-        let query = failed.map(|node| format!("?failed={node}")).unwrap_or_default();
-        let path = format!("sources/{}{query}", blob.id());
-        let turn = self.send(Method::POST, &path, Vec::new(), OPTIONAL_TIMEOUT).await;
-        // Without the servers' answer, the node fetches the blob itself.
-        turn.unwrap_or(Turn::Alone)
+    fn enlist<'a>(&'a self, blob: &'a BlobKey, failed: Option<&'a str>) -> BoxFuture<'a, Turn> {
+        Box::pin(async move {
+            let query = failed.map(|node| format!("?failed={node}")).unwrap_or_default();
+            let path = format!("sources/{}{query}", blob.id());
+            let turn = self.send(Method::POST, &path, Vec::new(), OPTIONAL_TIMEOUT).await;
+            // Without the servers' answer, the node fetches the blob itself.
+            turn.unwrap_or(Turn::Alone)
+        })
     }
 
     fn request_scrub(&self, node: &str, digest: &str) {
@@ -137,26 +138,33 @@ impl Peers for Cluster {
         }
     }
 
-    async fn read(&self, node: &str, blob: &BlobKey, offset: u64) -> io::Result<Chunks> {
-        if node == self.0.name {
-            return Err(io::Error::new(io::ErrorKind::NotFound, "no usable copy"));
-        }
-        let request = Request::get(format!("/images/{blob}/{offset}")).body(transfer::empty());
-        let response = self
-            .0
-            .transfers
-            .send(node, request.map_err(io::Error::other)?)
-            .await?;
-        if response.status() == http::StatusCode::TOO_MANY_REQUESTS {
-            return Err(io::ErrorKind::ResourceBusy.into());
-        }
-        if !response.status().is_success() {
-            return Err(io::Error::other(format!("it answered {}", response.status())));
-        }
-        Ok(response
-            .into_body()
-            .into_data_stream()
-            .map_err(io::Error::other)
-            .boxed())
+    fn read<'a>(
+        &'a self,
+        node: &'a str,
+        blob: &'a BlobKey,
+        offset: u64,
+    ) -> BoxFuture<'a, io::Result<Chunks>> {
+        Box::pin(async move {
+            if node == self.0.name {
+                return Err(io::Error::new(io::ErrorKind::NotFound, "no usable copy"));
+            }
+            let request = Request::get(format!("/images/{blob}/{offset}")).body(transfer::empty());
+            let response = self
+                .0
+                .transfers
+                .send(node, request.map_err(io::Error::other)?)
+                .await?;
+            if response.status() == http::StatusCode::TOO_MANY_REQUESTS {
+                return Err(io::ErrorKind::ResourceBusy.into());
+            }
+            if !response.status().is_success() {
+                return Err(io::Error::other(format!("it answered {}", response.status())));
+            }
+            Ok(response
+                .into_body()
+                .into_data_stream()
+                .map_err(io::Error::other)
+                .boxed())
+        })
     }
 }

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{StreamExt as _, stream};
+use futures::{StreamExt as _, future::BoxFuture, stream};
 use http::{Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
@@ -196,20 +196,21 @@ impl Holder {
     }
 }
 
-#[async_trait::async_trait]
 impl Handler for Holder {
     #[tracing::instrument(name = "image_request", skip_all, fields(path = request.uri().path()))]
-    async fn answer(&self, from: &Caller, request: Request<Incoming>) -> Response<Body> {
-        self.route(from, request).await.unwrap_or_else(|error| {
-            let code = match error.kind() {
-                ErrorKind::InvalidInput | ErrorKind::InvalidData => StatusCode::BAD_REQUEST,
-                ErrorKind::PermissionDenied if *from != Caller::Server => StatusCode::FORBIDDEN,
-                ErrorKind::NotFound => StatusCode::NOT_FOUND,
-                ErrorKind::ResourceBusy => StatusCode::TOO_MANY_REQUESTS,
-                ErrorKind::StorageFull => StatusCode::INSUFFICIENT_STORAGE,
-                _ => StatusCode::INTERNAL_SERVER_ERROR,
-            };
-            json_response(code, &skiff_support::chain(&error).into())
+    fn answer<'a>(&'a self, from: &'a Caller, request: Request<Incoming>) -> BoxFuture<'a, Response<Body>> {
+        Box::pin(async move {
+            self.route(from, request).await.unwrap_or_else(|error| {
+                let code = match error.kind() {
+                    ErrorKind::InvalidInput | ErrorKind::InvalidData => StatusCode::BAD_REQUEST,
+                    ErrorKind::PermissionDenied if *from != Caller::Server => StatusCode::FORBIDDEN,
+                    ErrorKind::NotFound => StatusCode::NOT_FOUND,
+                    ErrorKind::ResourceBusy => StatusCode::TOO_MANY_REQUESTS,
+                    ErrorKind::StorageFull => StatusCode::INSUFFICIENT_STORAGE,
+                    _ => StatusCode::INTERNAL_SERVER_ERROR,
+                };
+                json_response(code, &skiff_support::chain(&error).into())
+            })
         })
     }
 }

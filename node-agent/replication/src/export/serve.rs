@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use futures::StreamExt as _;
+use futures::{StreamExt as _, future::BoxFuture};
 use http::{Request, Response, StatusCode};
 use http_body_util::StreamBody;
 use hyper::body::{Frame, Incoming};
@@ -33,29 +33,30 @@ const ACCEPT_RETRY: Duration = Duration::from_secs(1);
 /// Serves `/exports/VOLUME` and `/exports/VOLUME/archive`.
 pub(crate) struct Exports(pub Arc<Context>);
 
-#[async_trait::async_trait]
 impl Handler for Exports {
-    async fn answer(&self, from: &Caller, request: Request<Incoming>) -> Response<Body> {
-        let context = &self.0;
-        if *from != Caller::Server {
-            return json_response(StatusCode::FORBIDDEN, &"only a server may read a volume".into());
-        }
-        match Vec::from_iter(request.uri().path().split('/').skip(2))[..] {
-            [name] => {
-                let store = context.store.clone();
-                let name = name.to_owned();
-                match unblock(move || store.describe_files(&name)).await {
-                    Ok(info) => json_response(StatusCode::OK, &serde_json::json!(info)),
-                    Err(error) => json_response(StatusCode::CONFLICT, &chain(&error).into()),
+    fn answer<'a>(&'a self, from: &'a Caller, request: Request<Incoming>) -> BoxFuture<'a, Response<Body>> {
+        Box::pin(async move {
+            let context = &self.0;
+            if *from != Caller::Server {
+                return json_response(StatusCode::FORBIDDEN, &"only a server may read a volume".into());
+            }
+            match Vec::from_iter(request.uri().path().split('/').skip(2))[..] {
+                [name] => {
+                    let store = context.store.clone();
+                    let name = name.to_owned();
+                    match unblock(move || store.describe_files(&name)).await {
+                        Ok(info) => json_response(StatusCode::OK, &serde_json::json!(info)),
+                        Err(error) => json_response(StatusCode::CONFLICT, &chain(&error).into()),
+                    }
                 }
+                [name, ARCHIVE] => {
+                    let frames = start(context, name.into(), Arc::clone(&context.outgoing));
+                    let body = StreamBody::new(frames.map(|bytes| Ok(Frame::data(bytes.into()))));
+                    Response::new(Body::new(body))
+                }
+                _ => json_response(StatusCode::NOT_FOUND, &"unknown path".into()),
             }
-            [name, ARCHIVE] => {
-                let frames = start(context, name.into(), Arc::clone(&context.outgoing));
-                let body = StreamBody::new(frames.map(|bytes| Ok(Frame::data(bytes.into()))));
-                Response::new(Body::new(body))
-            }
-            _ => json_response(StatusCode::NOT_FOUND, &"unknown path".into()),
-        }
+        })
     }
 }
 

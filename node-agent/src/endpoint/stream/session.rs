@@ -2,7 +2,6 @@
 
 use std::{io, os::fd::OwnedFd, sync::Arc};
 
-use async_trait::async_trait;
 use futures::future::{BoxFuture, Shared};
 use skiff_pod::{Fd, Handle, exec::Output};
 use skiff_runtime::supervisor::Streams;
@@ -90,12 +89,11 @@ pub(super) fn refused(error: NodeError) -> Session {
 
 struct RefusedSession(NodeError);
 
-#[async_trait]
 impl SessionControl for RefusedSession {
     fn resize(&self, _columns: u16, _rows: u16) {}
 
-    async fn wait(&self) -> Result<i32, NodeError> {
-        Err(self.0.clone())
+    fn wait(&self) -> BoxFuture<'_, Result<i32, NodeError>> {
+        Box::pin(async move { Err(self.0.clone()) })
     }
 
     fn close(&self) {}
@@ -114,7 +112,6 @@ pub(super) struct Control {
     pub _descriptors: Permit,
 }
 
-#[async_trait]
 impl SessionControl for Control {
     fn resize(&self, columns: u16, rows: u16) {
         let handle = Arc::clone(&self.handle);
@@ -126,8 +123,8 @@ impl SessionControl for Control {
         });
     }
 
-    async fn wait(&self) -> Result<i32, NodeError> {
-        self.exit.clone().await
+    fn wait(&self) -> BoxFuture<'_, Result<i32, NodeError>> {
+        Box::pin(async move { self.exit.clone().await })
     }
 
     fn close(&self) {

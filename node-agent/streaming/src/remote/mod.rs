@@ -11,8 +11,8 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::{HeaderMap, Request, Response, StatusCode, header};
 use hyper::{body::Incoming, upgrade::Upgraded};
 use hyper_util::rt::TokioIo;
@@ -57,29 +57,27 @@ pub(crate) enum Channel {
 }
 
 /// The sink for a session's output.
-#[async_trait]
 pub(crate) trait Output: Send {
     /// Sends some output.
-    async fn write(&mut self, channel: Channel, bytes: &[u8]) -> io::Result<()>;
+    fn write<'a>(&'a mut self, channel: Channel, bytes: &'a [u8]) -> BoxFuture<'a, io::Result<()>>;
     /// Sends the exit `Status` and closes.
-    async fn finish(&mut self, outcome: &Outcome) -> io::Result<()>;
+    fn finish<'a>(&'a mut self, outcome: &'a Outcome) -> BoxFuture<'a, io::Result<()>>;
     /// Sends a frame that clients neither show nor answer.
-    async fn probe(&mut self) -> io::Result<()> {
-        Ok(())
+    fn probe(&mut self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move { Ok(()) })
     }
 }
 
 /// The output of a session whose client has left.
 struct Discard;
 
-#[async_trait]
 impl Output for Discard {
-    async fn write(&mut self, _: Channel, _: &[u8]) -> io::Result<()> {
-        Ok(())
+    fn write<'a>(&'a mut self, _: Channel, _: &'a [u8]) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move { Ok(()) })
     }
 
-    async fn finish(&mut self, _: &Outcome) -> io::Result<()> {
-        Ok(())
+    fn finish<'a>(&'a mut self, _: &'a Outcome) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move { Ok(()) })
     }
 }
 

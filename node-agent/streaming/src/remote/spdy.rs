@@ -3,7 +3,7 @@
 
 use std::{collections::HashMap, io, time::Duration};
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderName, Response};
 use tokio::sync::mpsc;
 
@@ -124,39 +124,44 @@ struct Streams {
     has_status: bool,
 }
 
-#[async_trait]
 impl Output for Streams {
-    async fn write(&mut self, channel: Channel, bytes: &[u8]) -> io::Result<()> {
-        let writer = match channel {
-            Channel::Stdout => &self.stdout,
-            Channel::Stderr => &self.stderr,
-        };
-        match writer {
-            Some(writer) => writer.send(bytes).await,
-            None => Ok(()),
-        }
-    }
-
-    async fn probe(&mut self) -> io::Result<()> {
-        match &self.error {
-            Some(writer) => writer.send(&[]).await,
-            None => Ok(()),
-        }
-    }
-
-    async fn finish(&mut self, outcome: &Outcome) -> io::Result<()> {
-        for writer in [&self.stdout, &self.stderr].into_iter().flatten() {
-            writer.send_last(&[]).await?;
-        }
-        if let Some(error) = &self.error {
-            let text = if self.has_status {
-                Some(outcome.status.clone())
-            } else {
-                outcome.message.clone()
+    fn write<'a>(&'a mut self, channel: Channel, bytes: &'a [u8]) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            let writer = match channel {
+                Channel::Stdout => &self.stdout,
+                Channel::Stderr => &self.stderr,
             };
-            error.send_last(text.unwrap_or_default().as_bytes()).await?;
-            error.close_connection().await?;
-        }
-        Ok(())
+            match writer {
+                Some(writer) => writer.send(bytes).await,
+                None => Ok(()),
+            }
+        })
+    }
+
+    fn probe(&mut self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            match &self.error {
+                Some(writer) => writer.send(&[]).await,
+                None => Ok(()),
+            }
+        })
+    }
+
+    fn finish<'a>(&'a mut self, outcome: &'a Outcome) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            for writer in [&self.stdout, &self.stderr].into_iter().flatten() {
+                writer.send_last(&[]).await?;
+            }
+            if let Some(error) = &self.error {
+                let text = if self.has_status {
+                    Some(outcome.status.clone())
+                } else {
+                    outcome.message.clone()
+                };
+                error.send_last(text.unwrap_or_default().as_bytes()).await?;
+                error.close_connection().await?;
+            }
+            Ok(())
+        })
     }
 }

@@ -1,5 +1,6 @@
 use std::sync::{Arc, Mutex};
 
+use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt as _, duplex};
 
 use super::*;
@@ -12,16 +13,17 @@ struct Process {
     closed: std::sync::atomic::AtomicBool,
 }
 
-#[async_trait]
 impl SessionControl for Arc<Process> {
     fn resize(&self, columns: u16, rows: u16) {
         self.sizes.lock().unwrap().push((columns, rows));
     }
 
-    async fn wait(&self) -> Result<i32, NodeError> {
-        self.ended.notified().await;
-        self.ended.notify_one();
-        Ok(3)
+    fn wait(&self) -> BoxFuture<'_, Result<i32, NodeError>> {
+        Box::pin(async move {
+            self.ended.notified().await;
+            self.ended.notify_one();
+            Ok(3)
+        })
     }
 
     fn close(&self) {
@@ -35,21 +37,24 @@ type Received = (Vec<u8>, Vec<u8>, Option<String>);
 #[derive(Clone, Default)]
 struct Client(Arc<Mutex<Received>>, Duration);
 
-#[async_trait]
 impl Output for Client {
-    async fn write(&mut self, channel: Channel, bytes: &[u8]) -> io::Result<()> {
-        tokio::time::sleep(self.1).await;
-        let mut seen = self.0.lock().unwrap();
-        match channel {
-            Channel::Stdout => seen.0.extend_from_slice(bytes),
-            Channel::Stderr => seen.1.extend_from_slice(bytes),
-        }
-        Ok(())
+    fn write<'a>(&'a mut self, channel: Channel, bytes: &'a [u8]) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            tokio::time::sleep(self.1).await;
+            let mut seen = self.0.lock().unwrap();
+            match channel {
+                Channel::Stdout => seen.0.extend_from_slice(bytes),
+                Channel::Stderr => seen.1.extend_from_slice(bytes),
+            }
+            Ok(())
+        })
     }
 
-    async fn finish(&mut self, outcome: &Outcome) -> io::Result<()> {
-        self.0.lock().unwrap().2 = Some(outcome.status.clone());
-        Ok(())
+    fn finish<'a>(&'a mut self, outcome: &'a Outcome) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            self.0.lock().unwrap().2 = Some(outcome.status.clone());
+            Ok(())
+        })
     }
 }
 
@@ -116,15 +121,16 @@ async fn a_descendant_that_keeps_the_output_open_does_not_hold_the_client() {
 async fn errors_overtake_output_that_is_there_as_well() {
     struct Order(Vec<Channel>);
 
-    #[async_trait]
     impl Output for Order {
-        async fn write(&mut self, channel: Channel, _: &[u8]) -> io::Result<()> {
-            self.0.push(channel);
-            Ok(())
+        fn write<'a>(&'a mut self, channel: Channel, _: &'a [u8]) -> BoxFuture<'a, io::Result<()>> {
+            Box::pin(async move {
+                self.0.push(channel);
+                Ok(())
+            })
         }
 
-        async fn finish(&mut self, _: &Outcome) -> io::Result<()> {
-            Ok(())
+        fn finish<'a>(&'a mut self, _: &'a Outcome) -> BoxFuture<'a, io::Result<()>> {
+            Box::pin(async move { Ok(()) })
         }
     }
 
@@ -175,18 +181,17 @@ fn the_query_of_the_kubelet_and_of_the_api_ask_for_the_same() {
 
 struct Closed;
 
-#[async_trait]
 impl Output for Closed {
-    async fn write(&mut self, _: Channel, _: &[u8]) -> io::Result<()> {
-        Err(io::ErrorKind::BrokenPipe.into())
+    fn write<'a>(&'a mut self, _: Channel, _: &'a [u8]) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move { Err(io::ErrorKind::BrokenPipe.into()) })
     }
 
-    async fn probe(&mut self) -> io::Result<()> {
-        Err(io::ErrorKind::BrokenPipe.into())
+    fn probe(&mut self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move { Err(io::ErrorKind::BrokenPipe.into()) })
     }
 
-    async fn finish(&mut self, _: &Outcome) -> io::Result<()> {
-        Err(io::ErrorKind::BrokenPipe.into())
+    fn finish<'a>(&'a mut self, _: &'a Outcome) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move { Err(io::ErrorKind::BrokenPipe.into()) })
     }
 }
 

@@ -5,10 +5,9 @@
 
 use std::{io, time::Duration};
 
-use async_trait::async_trait;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use futures::{SinkExt, StreamExt, stream::SplitSink};
+use futures::{SinkExt, StreamExt, future::BoxFuture, stream::SplitSink};
 use http::{HeaderMap, Response, header};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
@@ -216,43 +215,48 @@ impl Sender {
     }
 }
 
-#[async_trait]
 impl Output for Sender {
-    async fn write(&mut self, channel: Channel, bytes: &[u8]) -> io::Result<()> {
-        let number = match channel {
-            Channel::Stdout => 1,
-            Channel::Stderr => 2,
-        };
-        for part in bytes.chunks(MESSAGE_BYTES) {
-            let message = wrap(self.protocol, number, part);
-            self.sink.feed(message).await.map_err(io::Error::other)?;
-        }
-        self.sink.flush().await.map_err(io::Error::other)
+    fn write<'a>(&'a mut self, channel: Channel, bytes: &'a [u8]) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            let number = match channel {
+                Channel::Stdout => 1,
+                Channel::Stderr => 2,
+            };
+            for part in bytes.chunks(MESSAGE_BYTES) {
+                let message = wrap(self.protocol, number, part);
+                self.sink.feed(message).await.map_err(io::Error::other)?;
+            }
+            self.sink.flush().await.map_err(io::Error::other)
+        })
     }
 
-    async fn probe(&mut self) -> io::Result<()> {
-        self.sink
-            .send(Message::Pong(Bytes::new()))
-            .await
-            .map_err(io::Error::other)
+    fn probe(&mut self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            self.sink
+                .send(Message::Pong(Bytes::new()))
+                .await
+                .map_err(io::Error::other)
+        })
     }
 
-    async fn finish(&mut self, outcome: &Outcome) -> io::Result<()> {
-        if self.protocol.has_status() {
-            self.send(3, outcome.status.as_bytes()).await?;
-        } else if let Some(text) = &outcome.message {
-            self.send(3, text.as_bytes()).await?;
-        }
-        // Without a code, kubectl takes the end for a broken connection.
-        let end = CloseFrame {
-            code: CloseCode::Normal,
-            reason: Utf8Bytes::default(),
-        };
-        self.sink
-            .send(Message::Close(Some(end)))
-            .await
-            .map_err(io::Error::other)?;
-        self.sink.close().await.map_err(io::Error::other)
+    fn finish<'a>(&'a mut self, outcome: &'a Outcome) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            if self.protocol.has_status() {
+                self.send(3, outcome.status.as_bytes()).await?;
+            } else if let Some(text) = &outcome.message {
+                self.send(3, text.as_bytes()).await?;
+            }
+            // Without a code, kubectl takes the end for a broken connection.
+            let end = CloseFrame {
+                code: CloseCode::Normal,
+                reason: Utf8Bytes::default(),
+            };
+            self.sink
+                .send(Message::Close(Some(end)))
+                .await
+                .map_err(io::Error::other)?;
+            self.sink.close().await.map_err(io::Error::other)
+        })
     }
 }
 

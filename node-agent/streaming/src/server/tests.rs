@@ -1,4 +1,4 @@
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
 use super::*;
@@ -7,48 +7,65 @@ use crate::{ExecRequest, LogFiles, Session};
 /// A node that must not be asked for anything.
 struct Untouched;
 
-#[async_trait]
 impl Node for Untouched {
-    async fn logs(&self, _: &str, _: &str, _: &str, _: bool) -> Result<LogFiles, NodeError> {
-        unreachable!("logs")
+    fn logs<'a>(
+        &'a self,
+        _: &'a str,
+        _: &'a str,
+        _: &'a str,
+        _: bool,
+    ) -> BoxFuture<'a, Result<LogFiles, NodeError>> {
+        Box::pin(async move { unreachable!("logs") })
     }
 
-    async fn exec(&self, _: &str, _: &str, _: &str, _: ExecRequest) -> Result<Session, NodeError> {
-        unreachable!("exec")
+    fn exec<'a>(
+        &'a self,
+        _: &'a str,
+        _: &'a str,
+        _: &'a str,
+        _: ExecRequest,
+    ) -> BoxFuture<'a, Result<Session, NodeError>> {
+        Box::pin(async move { unreachable!("exec") })
     }
 
-    async fn attach(&self, _: &str, _: &str, _: &str, _: ExecRequest) -> Result<Session, NodeError> {
-        unreachable!("attach")
+    fn attach<'a>(
+        &'a self,
+        _: &'a str,
+        _: &'a str,
+        _: &'a str,
+        _: ExecRequest,
+    ) -> BoxFuture<'a, Result<Session, NodeError>> {
+        Box::pin(async move { unreachable!("attach") })
     }
 
-    async fn dial(
-        &self,
-        _: &str,
-        _: &str,
+    fn dial<'a>(
+        &'a self,
+        _: &'a str,
+        _: &'a str,
         _: crate::Destination,
         _: u16,
-    ) -> Result<Box<dyn Duplex>, NodeError> {
-        unreachable!("dial")
+    ) -> BoxFuture<'a, Result<Box<dyn Duplex>, NodeError>> {
+        Box::pin(async move { unreachable!("dial") })
     }
 
-    async fn transfer(&self, _: Caller, _: Box<dyn Duplex>) {
-        unreachable!("transfer")
+    fn transfer(&self, _: Caller, _: Box<dyn Duplex>) -> BoxFuture<'_, ()> {
+        Box::pin(async move { unreachable!("transfer") })
     }
 
-    async fn packets(&self, _: &str, _: Box<dyn Duplex>) -> Result<(), NodeError> {
-        unreachable!("packets")
+    fn packets<'a>(&'a self, _: &'a str, _: Box<dyn Duplex>) -> BoxFuture<'a, Result<(), NodeError>> {
+        Box::pin(async move { unreachable!("packets") })
     }
 
-    async fn pods(&self) -> Result<serde_json::Value, NodeError> {
-        unreachable!("pods")
+    fn pods(&self) -> BoxFuture<'_, Result<serde_json::Value, NodeError>> {
+        Box::pin(async move { unreachable!("pods") })
     }
 
-    async fn listeners(&self, _: Option<&str>) -> Result<serde_json::Value, NodeError> {
-        unreachable!("listeners")
+    fn listeners<'a>(&'a self, _: Option<&'a str>) -> BoxFuture<'a, Result<serde_json::Value, NodeError>> {
+        Box::pin(async move { unreachable!("listeners") })
     }
 
-    async fn metrics(&self) -> String {
-        unreachable!("metrics")
+    fn metrics(&self) -> BoxFuture<'_, String> {
+        Box::pin(async move { unreachable!("metrics") })
     }
 
     fn probe_metrics(&self) -> String {
@@ -59,20 +76,23 @@ impl Node for Untouched {
         unreachable!("configuration")
     }
 
-    async fn usage(&self, _: crate::monitoring::UsageFormat) -> Result<String, NodeError> {
-        unreachable!("usage")
+    fn usage(&self, _: crate::monitoring::UsageFormat) -> BoxFuture<'_, Result<String, NodeError>> {
+        Box::pin(async move { unreachable!("usage") })
     }
 
-    async fn ingress(&self) -> serde_json::Value {
-        unreachable!("ingress")
+    fn ingress(&self) -> BoxFuture<'_, serde_json::Value> {
+        Box::pin(async move { unreachable!("ingress") })
     }
 
-    async fn services(&self) -> serde_json::Value {
-        unreachable!("services")
+    fn services(&self) -> BoxFuture<'_, serde_json::Value> {
+        Box::pin(async move { unreachable!("services") })
     }
 
-    async fn activity(&self, _: std::collections::BTreeMap<String, Option<String>>) -> serde_json::Value {
-        unreachable!("activity")
+    fn activity(
+        &self,
+        _: std::collections::BTreeMap<String, Option<String>>,
+    ) -> BoxFuture<'_, serde_json::Value> {
+        Box::pin(async move { unreachable!("activity") })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{io, net::SocketAddr, pin::pin, sync::Arc};
 
-use futures::StreamExt as _;
+use futures::{StreamExt as _, future::BoxFuture};
 use serde_json::{Value, json};
 use skiff_gateway::{Kind, Resolver};
 use skiff_growth::{
@@ -17,10 +17,9 @@ use super::{backends::Uses, stream::Batch, tables::Tables, udp};
 
 struct Nowhere;
 
-#[async_trait::async_trait]
 impl Connector for Nowhere {
-    async fn connect(&self, _: SocketAddr, _: Reach) -> io::Result<Connection> {
-        unreachable!("nothing is dialled")
+    fn connect(&self, _: SocketAddr, _: Reach) -> BoxFuture<'_, io::Result<Connection>> {
+        Box::pin(async move { unreachable!("nothing is dialled") })
     }
 }
 

@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use futures::future::BoxFuture;
 use skiff_ingress::Reach;
 use skiff_netns_proxy::{Dialer as _, hold::Via, remote::Connection, source::Origin};
 use tokio::runtime::Handle;
@@ -27,27 +28,28 @@ fn client_of(reach: Reach) -> SocketAddr {
     via.route_client().expect("a reach is that of a route")
 }
 
-#[async_trait::async_trait]
 impl skiff_ingress::Connector for Connector {
-    async fn connect(&self, backend: SocketAddr, reach: Reach) -> io::Result<Connection> {
-        let client = client_of(reach);
-        if let Some(node) = self.dialer.remote(backend.ip()) {
-            // Relay connections are pooled with the Service proxy's, so they must outlive the HTTP proxy's
-            // runtimes.
-            let opening = self
-                .runtime
-                .spawn(async move { node.open(backend, client).await });
-            return AbortOnDropHandle::new(opening).await?;
-        }
-        if !self.dialer.admits(client, backend) {
-            return Err(io::ErrorKind::PermissionDenied.into());
-        }
-        let socket = self
-            .dialer
-            .namespace(backend.ip())
-            .tcp_connect(backend, None)
-            .await?;
-        Ok(Connection::Socket(socket))
+    fn connect(&self, backend: SocketAddr, reach: Reach) -> BoxFuture<'_, io::Result<Connection>> {
+        Box::pin(async move {
+            let client = client_of(reach);
+            if let Some(node) = self.dialer.remote(backend.ip()) {
+                // Relay connections are pooled with the Service proxy's, so they must outlive the HTTP proxy's
+                // runtimes.
+                let opening = self
+                    .runtime
+                    .spawn(async move { node.open(backend, client).await });
+                return AbortOnDropHandle::new(opening).await?;
+            }
+            if !self.dialer.admits(client, backend) {
+                return Err(io::ErrorKind::PermissionDenied.into());
+            }
+            let socket = self
+                .dialer
+                .namespace(backend.ip())
+                .tcp_connect(backend, None)
+                .await?;
+            Ok(Connection::Socket(socket))
+        })
     }
 
     fn generation(&self, backend: SocketAddr, reach: Reach) -> Option<u32> {

@@ -7,6 +7,7 @@
 
 use std::{collections::BTreeMap, io};
 
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Service as Object;
 use rand::{
     RngExt as _, SeedableRng as _,
@@ -59,10 +60,9 @@ fn ip(text: &str) -> IpAddr {
 /// A kernel on which no other program listens.
 struct Idle;
 
-#[async_trait::async_trait]
 impl Probe for Idle {
-    async fn can_listen(&self, _: &str, _: Protocol, _: SocketAddr) -> io::Result<()> {
-        Ok(())
+    fn can_listen<'a>(&'a self, _: &'a str, _: Protocol, _: SocketAddr) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move { Ok(()) })
     }
 }
 

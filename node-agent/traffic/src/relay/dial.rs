@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rustls::{ClientConfig, pki_types::ServerName};
 use skiff_netns_proxy::{
@@ -241,27 +241,28 @@ impl NodeDialer {
     }
 }
 
-#[async_trait]
 impl Opener for NodeDialer {
-    async fn open(&self, backend: SocketAddr, client: SocketAddr) -> io::Result<remote::Connection> {
-        let request = Request {
-            purpose: Purpose::Stream,
-            backend,
-            client,
-        };
-        if let Some(answer) = self.ask(request).await {
-            return answer.map(|connection| self.stream(connection));
-        }
-        if identity::from_client(client).is_some()
-            && let Some(dialer) = self.in_tunnel()
-            && let Some(answer) = dialer.ask(request).await
-        {
-            return answer.map(|connection| dialer.stream(connection));
-        }
-        let source = self.tunnel.source(client.ip(), backend.ip());
-        let namespace = self.tunnel.namespace(backend.ip());
-        let socket = namespace.tcp_connect_as(backend, source).await?;
-        Ok(remote::Connection::Socket(socket))
+    fn open(&self, backend: SocketAddr, client: SocketAddr) -> BoxFuture<'_, io::Result<remote::Connection>> {
+        Box::pin(async move {
+            let request = Request {
+                purpose: Purpose::Stream,
+                backend,
+                client,
+            };
+            if let Some(answer) = self.ask(request).await {
+                return answer.map(|connection| self.stream(connection));
+            }
+            if identity::from_client(client).is_some()
+                && let Some(dialer) = self.in_tunnel()
+                && let Some(answer) = dialer.ask(request).await
+            {
+                return answer.map(|connection| dialer.stream(connection));
+            }
+            let source = self.tunnel.source(client.ip(), backend.ip());
+            let namespace = self.tunnel.namespace(backend.ip());
+            let socket = namespace.tcp_connect_as(backend, source).await?;
+            Ok(remote::Connection::Socket(socket))
+        })
     }
 }
 

@@ -28,6 +28,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use skiff_netns_proxy::{
     Dialer, Predial, Protocol,
@@ -381,7 +382,6 @@ async fn authenticate(
     Ok((node, accepted))
 }
 
-#[async_trait::async_trait]
 impl Dialer for ClusterDialer {
     fn namespace(&self, backend: IpAddr) -> Arc<Namespace> {
         self.network.namespace(backend)
@@ -413,7 +413,7 @@ impl Dialer for ClusterDialer {
         Dialer::allows(&*self.network, protocol, client, backend)
     }
 
-    async fn predial_remote(&self, client: IpAddr, to: SocketAddr) -> Predial {
-        self.predial_at_owner(client, to).await
+    fn predial_remote(&self, client: IpAddr, to: SocketAddr) -> BoxFuture<'_, Predial> {
+        Box::pin(self.predial_at_owner(client, to))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{io, sync::Arc};
 
+use futures::future::BoxFuture;
 use rustls::pki_types::ServerName;
 use skiff_protocol::names::peer::TRANSFER_PROTOCOL;
 use skiff_socket::settle;
@@ -44,27 +45,28 @@ impl ClusterDialer {
     }
 }
 
-#[async_trait::async_trait]
 impl DirectDialer for ClusterDialer {
-    async fn dial_transfer(&self, node: &str) -> io::Result<Box<dyn Duplex>> {
-        let peer = self
-            .peers
-            .read()
-            .all
-            .iter()
-            .find_map(|(peer, _)| (peer.name == node).then(|| peer.clone()));
-        let peer = peer.ok_or(io::ErrorKind::HostUnreachable)?;
-        let mut tls = self
-            .identity()
-            .client(node, peer.key.as_deref())
-            .map_err(io::Error::other)?;
-        Arc::make_mut(&mut tls).alpn_protocols = vec![TRANSFER_PROTOCOL.into()];
-        let tcp = self.network.host().tcp_connect(peer.address, None).await?;
-        let name = ServerName::IpAddress(peer.address.ip().into());
-        let mut connection = super::tls::connect(tls, name, settle(tcp, DEAD_PEER_TIMEOUT)?).await?;
-        if !is_transfer(&connection) || connection.read_u8().await? != ACCEPTED {
-            return Err(io::ErrorKind::Unsupported.into());
-        }
-        Ok(Box::new(connection))
+    fn dial_transfer<'a>(&'a self, node: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Duplex>>> {
+        Box::pin(async move {
+            let peer = self
+                .peers
+                .read()
+                .all
+                .iter()
+                .find_map(|(peer, _)| (peer.name == node).then(|| peer.clone()));
+            let peer = peer.ok_or(io::ErrorKind::HostUnreachable)?;
+            let mut tls = self
+                .identity()
+                .client(node, peer.key.as_deref())
+                .map_err(io::Error::other)?;
+            Arc::make_mut(&mut tls).alpn_protocols = vec![TRANSFER_PROTOCOL.into()];
+            let tcp = self.network.host().tcp_connect(peer.address, None).await?;
+            let name = ServerName::IpAddress(peer.address.ip().into());
+            let mut connection = super::tls::connect(tls, name, settle(tcp, DEAD_PEER_TIMEOUT)?).await?;
+            if !is_transfer(&connection) || connection.read_u8().await? != ACCEPTED {
+                return Err(io::ErrorKind::Unsupported.into());
+            }
+            Ok(Box::new(connection) as Box<dyn Duplex>)
+        })
     }
 }

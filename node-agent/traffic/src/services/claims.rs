@@ -7,6 +7,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use skiff_netns_proxy::{Backend, Protocol, Proxy};
 use skiff_objects::ServiceFacts as _;
@@ -26,16 +27,24 @@ use crate::{
 const PROBES_AT_ONCE: usize = 64;
 
 /// Asks the kernel about ports that the table does not know to be in use.
-#[async_trait::async_trait]
 pub(crate) trait Probe: Sync {
     /// Checks that the Service `name` listens at `address`, or could.
-    async fn can_listen(&self, name: &str, protocol: Protocol, address: SocketAddr) -> io::Result<()>;
+    fn can_listen<'a>(
+        &'a self,
+        name: &'a str,
+        protocol: Protocol,
+        address: SocketAddr,
+    ) -> BoxFuture<'a, io::Result<()>>;
 }
 
-#[async_trait::async_trait]
 impl Probe for Proxy {
-    async fn can_listen(&self, name: &str, protocol: Protocol, address: SocketAddr) -> io::Result<()> {
-        Self::can_listen(self, &convert::names(name), protocol, address).await
+    fn can_listen<'a>(
+        &'a self,
+        name: &'a str,
+        protocol: Protocol,
+        address: SocketAddr,
+    ) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move { Self::can_listen(self, &convert::names(name), protocol, address).await })
     }
 }
 

@@ -7,6 +7,7 @@ use std::{
     sync::Arc,
 };
 
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use serde_json::{Value, json};
 use skiff_growth::{Objects, Scenario, sample};
@@ -33,10 +34,9 @@ const NODE: Ipv4Addr = Ipv4Addr::new(127, 103, 2, 2);
 /// A kernel on which no other program listens.
 struct Idle;
 
-#[async_trait::async_trait]
 impl Probe for Idle {
-    async fn can_listen(&self, _: &str, _: Protocol, _: SocketAddr) -> io::Result<()> {
-        Ok(())
+    fn can_listen<'a>(&'a self, _: &'a str, _: Protocol, _: SocketAddr) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move { Ok(()) })
     }
 }
 

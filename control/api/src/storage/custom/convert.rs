@@ -5,7 +5,7 @@
 
 use std::{borrow::Cow, sync::Arc};
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use serde_json::Value;
 use skiff_resources::{Resource, custom::Definition};
 use skiff_store::Entry;
@@ -19,17 +19,16 @@ use crate::{
 const BATCH_BYTES: usize = 1 << 20;
 
 /// Calls conversion webhooks.
-#[async_trait]
 pub(crate) trait Converter: Send + Sync + 'static {
     /// Converts objects to `api_version` with the webhook of their definition. Returns as many, in the same
     /// order.
-    async fn convert(
-        &self,
-        storage: &Storage,
-        definition: &Definition,
+    fn convert<'a>(
+        &'a self,
+        storage: &'a Storage,
+        definition: &'a Definition,
         objects: Vec<Value>,
-        api_version: &str,
-    ) -> Result<Vec<Value>, Status>;
+        api_version: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Value>, Status>>;
 }
 
 impl Storage {

@@ -6,6 +6,7 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Secret;
 use parking_lot::Mutex;
 use rustls::{ClientConfig, ClientConnection};
@@ -40,13 +41,14 @@ pub struct Outcome {
 #[derive(Default)]
 struct Loopback(Mutex<Option<SocketAddr>>);
 
-#[async_trait::async_trait]
 impl skiff_ingress::Connector for Loopback {
-    async fn connect(&self, backend: SocketAddr, _: Reach) -> io::Result<Connection> {
-        *self.0.lock() = Some(backend);
-        tokio::net::TcpStream::connect(backend)
-            .await
-            .map(Connection::Socket)
+    fn connect(&self, backend: SocketAddr, _: Reach) -> BoxFuture<'_, io::Result<Connection>> {
+        Box::pin(async move {
+            *self.0.lock() = Some(backend);
+            tokio::net::TcpStream::connect(backend)
+                .await
+                .map(Connection::Socket)
+        })
     }
 }
 
