@@ -77,8 +77,7 @@ async fn main() -> anyhow::Result<()> {
         }
     });
     Server::builder()
-        .add_service(HealthServer::new(App))
-        .serve(([0, 0, 0, 0], grpc).into())
+        .serve(([0, 0, 0, 0], grpc).into(), HealthServer::new(App))
         .await?;
     Ok(())
 }
