@@ -13,6 +13,7 @@ mod token_bucket;
 
 use std::{future::poll_fn, io, os::fd::OwnedFd, sync::Arc, thread};
 
+use futures::{FutureExt as _, future::BoxFuture};
 use parking_lot::Mutex;
 use tokio::{
     io::{Interest, unix::AsyncFd},
@@ -66,26 +67,18 @@ fn span(name: &'static str) -> Span {
 impl Tasks {
     /// Spawns a task that may return.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
-        self.add(async {
-            task.await;
-            None
-        })
+        self.add(task.boxed(), None, None)
     }
 
     /// Spawns a task that may return, and that [`Self::stop`] cancels.
     pub fn spawn_until_stop(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let task = self.stop.clone().run_until_cancelled_owned(task);
-        self.add(async { task.await.and(None) });
+        self.add(task.boxed(), None, Some(self.stop.clone()));
     }
 
     /// Spawns a task that the process cannot work without. The task goes on after [`Self::stop`]: pods may
     /// need it to terminate, or it cleans up by itself.
     pub fn spawn_essential(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let task = task.instrument(span(name));
-        self.add(async move {
-            task.await;
-            Some(name)
-        });
+        self.add(task.boxed(), Some(name), None);
     }
 
     /// Spawns a task that the process cannot work without, and that [`Self::stop`] cancels.
@@ -94,9 +87,7 @@ impl Tasks {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        let task = task.instrument(span(name));
-        let task = self.stop.clone().run_until_cancelled_owned(task);
-        self.add(async move { task.await.map(|()| name) });
+        self.add(task.boxed(), Some(name), Some(self.stop.clone()));
     }
 
     /// Starts a thread that the process cannot work without. [`Self::stop`] stops watching it, and nothing
@@ -122,8 +113,22 @@ impl Tasks {
         Ok(())
     }
 
-    fn add(&self, task: impl Future<Output = Option<&'static str>> + Send + 'static) -> AbortHandle {
-        let handle = self.set.lock().spawn(task);
+    /// Spawns a task, which is essential if it has a name. It comes in a box, because tokio compiles about
+    /// 160 functions for each type of future that it spawns.
+    fn add(
+        &self,
+        task: BoxFuture<'static, ()>,
+        name: Option<&'static str>,
+        stop: Option<CancellationToken>,
+    ) -> AbortHandle {
+        let task = task.instrument(name.map_or_else(Span::none, span));
+        let handle = self.set.lock().spawn(async move {
+            match stop {
+                Some(stop) => stop.run_until_cancelled_owned(task).await?,
+                None => task.await,
+            }
+            name
+        });
         self.spawned.notify_one();
         handle
     }

@@ -5,6 +5,7 @@
 //! then wait as tasks, not as threads.
 
 use std::{
+    any::Any,
     io,
     path::{Path, PathBuf},
     sync::{Arc, LazyLock},
@@ -14,6 +15,7 @@ use std::{
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     sync::Semaphore,
+    task::{JoinError, spawn_blocking},
     time::timeout,
 };
 
@@ -50,16 +52,36 @@ pub async fn blocking<T: Send + 'static>(
 
 /// Runs `work` as [`blocking`] does, whatever the type of its result.
 async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    output(run_in_slot(boxed(work)).await).await
+}
+
+/// Runs `work` as [`blocking`] does, but at once. It is for long work whose caller limits how much runs.
+pub async fn unlimited<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    output(spawn_blocking(boxed(work)).await).await
+}
+
+/// Work of any type. Tokio compiles about eighty functions for each type that it spawns.
+type Work = Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>;
+type Joined = Result<Box<dyn Any + Send>, JoinError>;
+
+fn boxed<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Work {
+    Box::new(|| Box::new(work()))
+}
+
+async fn run_in_slot(work: Work) -> Joined {
     let slot = SLOTS.acquire().await;
-    let mut task = tokio::task::spawn_blocking(work);
+    let mut task = spawn_blocking(work);
     let quick = timeout(SLOT_TIMEOUT, &mut task).await;
     drop(slot);
-    let joined = match quick {
+    match quick {
         Ok(joined) => joined,
         Err(_) => task.await,
-    };
+    }
+}
+
+async fn output<T: 'static>(joined: Joined) -> T {
     match joined {
-        Ok(done) => done,
+        Ok(done) => *done.downcast().expect("the work returns a T"),
         Err(error) if error.is_cancelled() => std::future::pending().await,
         Err(error) => std::panic::resume_unwind(error.into_panic()),
     }

@@ -13,6 +13,7 @@ pub mod sockets;
 
 use std::sync::{LazyLock, OnceLock};
 
+use futures::FutureExt as _;
 use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
 
 /// A stage in the life of a process.
@@ -100,7 +101,7 @@ pub struct Task(JoinHandle<()>);
 impl Task {
     /// Starts `work` at once.
     pub fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Self {
-        Self(runtime().spawn(work))
+        Self(runtime().spawn(work.boxed()))
     }
 
     /// Runs `work`, which reads one of the shared [`sockets`], while it is this process's turn.

@@ -92,13 +92,7 @@ impl ImageStore {
     pub async fn on_disk<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> T + Send + 'static) -> T {
         let store = self.clone();
         let span = tracing::Span::current();
-        let task = tokio::task::spawn_blocking(move || span.in_scope(|| work(&store)));
-        match task.await.map_err(|error| error.try_into_panic()) {
-            Ok(done) => done,
-            Err(Ok(panic)) => std::panic::resume_unwind(panic),
-            // The runtime is shutting down, and drops the caller next.
-            Err(Err(_)) => std::future::pending().await,
-        }
+        skiff_tasks::offload::unlimited(move || span.in_scope(|| work(&store))).await
     }
 
     /// Gives `names` to the image that has their first digest, if the store has all its layers.

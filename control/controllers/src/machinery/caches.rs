@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt as _;
 use k8s_openapi::api::{
     admissionregistration::v1::ValidatingAdmissionPolicy,
     apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet},
@@ -96,12 +97,13 @@ macro_rules! caches {
                     let caches = self.clone();
                     let api = api.clone();
                     let stop = stop.clone();
+                    // Boxed, tokio's code for a task is compiled once for all kinds.
                     tasks.spawn(async move {
                         tokio::select! {
                             () = caches.$field.feed(&api) => {}
                             () = stop.cancelled() => {}
                         }
-                    });
+                    }.boxed());
                 })*
             }
 

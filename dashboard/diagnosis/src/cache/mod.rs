@@ -8,7 +8,7 @@ mod survey;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use futures::AsyncReadExt as _;
+use futures::{AsyncReadExt as _, FutureExt as _};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::{sync::watch, time::Instant};
@@ -268,7 +268,7 @@ impl Cache {
             changes: self.changes.clone(),
         });
         running.insert(key.clone(), feed.clone());
-        let task = tokio::spawn(run(feed.clone()));
+        let task = tokio::spawn(run(feed.clone()).boxed());
         let feeds = feeds.clone();
         tokio::spawn(async move {
             while feed.expiry() > Instant::now() {

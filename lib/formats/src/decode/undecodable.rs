@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     fmt::{self, Display},
+    pin::Pin,
     sync::{Mutex, PoisonError},
 };
 
@@ -67,10 +68,12 @@ impl Undecodable {
         drop(counts);
         if let Ok(permit) = WRITES.try_acquire() {
             let write = create(self.event(component));
-            tokio::spawn(async move {
+            // Boxed, tokio's code for a task is compiled once for all callers.
+            let task: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(async move {
                 write.await;
                 drop(permit);
             });
+            tokio::spawn(task);
         }
     }
 

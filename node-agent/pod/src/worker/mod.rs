@@ -451,7 +451,7 @@ impl Worker {
         let report = move |message| {
             let _ = sender.send(message);
         };
-        tokio::spawn(work.map(report).in_current_span())
+        tokio::spawn(work.map(report).boxed().in_current_span())
     }
 
     fn tasks_mut(&mut self, container: &str) -> &mut ContainerTasks {
