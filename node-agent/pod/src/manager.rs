@@ -134,17 +134,9 @@ impl Pods {
         self.context.is_shutting_down.subscribe()
     }
 
-    /// Returns the pod with this name; the newest, if an older one is still terminating.
+    /// Returns the pod that has this name now.
     pub fn find(&self, ns: &str, pod: &str) -> Option<Arc<PodState>> {
-        let pods = self.pods.read();
-        let states = pods.values().map(|worker| &worker.state);
-        let named = states.filter(|state| {
-            let object = state.pod.borrow();
-            namespace(&object) == ns && name(&object) == pod
-        });
-        named
-            .max_by_key(|state| state.pod().metadata.creation_timestamp.clone())
-            .cloned()
+        crate::shared::find(self.pods.read().values(), ns, pod)
     }
 
     /// Returns the system pod with this name.

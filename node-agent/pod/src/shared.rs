@@ -1,10 +1,14 @@
 //! A pod's worker as the rest of the agent sees it: its state to read, and the requests that it takes.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::RwLock;
 use skiff_objects::PodFacts as _;
+use skiff_pod_spec::pod::{name, namespace};
 use tokio::sync::{mpsc, watch};
 
 use crate::{handle::Handle, message::Msg, model::View, probe::metrics::ProbeMetrics};
@@ -20,6 +24,8 @@ pub struct PodState {
     pub(crate) activity: Arc<tokio::sync::RwLock<()>>,
     /// Locked during a pause, and afterwards for as long as the pause took.
     pub(crate) cooldown: Arc<tokio::sync::Mutex<()>>,
+    /// Whether the pod's object is gone, so that another pod may have its name.
+    pub(crate) is_removed: AtomicBool,
 }
 
 impl PodState {
@@ -84,6 +90,7 @@ impl PodWorker {
 
     /// Asks the worker to kill the pod and remove its files, as if its object were deleted.
     pub fn remove(&self) {
+        self.state.is_removed.store(true, Ordering::Release);
         let _ = self.sender.send(Msg::Gone);
     }
 
@@ -93,6 +100,23 @@ impl PodWorker {
     }
 }
 
+/// Returns the pod that has this name now. A pod that was deleted by force may still run, but has no name.
+pub(crate) fn find<'a>(
+    workers: impl IntoIterator<Item = &'a PodWorker>,
+    ns: &str,
+    pod: &str,
+) -> Option<Arc<PodState>> {
+    let states = workers.into_iter().map(|worker| &worker.state);
+    let named = states.filter(|state| {
+        let object = state.pod.borrow();
+        namespace(&object) == ns && name(&object) == pod && !state.is_removed.load(Ordering::Acquire)
+    });
+    // A list with an undecodable pod shows no deletions, so two pods can be left.
+    named
+        .max_by_key(|state| state.pod().metadata.creation_timestamp.clone())
+        .cloned()
+}
+
 #[cfg(test)]
 mod tests {
     use futures::FutureExt as _;
@@ -100,6 +124,37 @@ mod tests {
 
     use super::*;
     use crate::model::{self, Instance, State};
+
+    fn state(pod: Pod, view: View) -> Arc<PodState> {
+        Arc::new(PodState {
+            pod: watch::Sender::new(Arc::new(pod)),
+            view: watch::Sender::new(view),
+            handle: RwLock::default(),
+            probes: Default::default(),
+            activity: Arc::default(),
+            cooldown: Arc::default(),
+            is_removed: AtomicBool::default(),
+        })
+    }
+
+    #[test]
+    fn a_name_never_finds_a_pod_that_was_deleted() {
+        for deleted in [0, 1] {
+            let workers = [(); 2].map(|()| {
+                let mut pod = Pod::default();
+                pod.metadata.namespace = Some("shop".into());
+                pod.metadata.name = Some("web".into());
+                PodWorker {
+                    sender: mpsc::unbounded_channel().0,
+                    state: state(pod, View::default()),
+                }
+            });
+            workers[deleted].remove();
+            let found = find(&workers, "shop", "web").unwrap();
+            assert!(Arc::ptr_eq(&found, &workers[1 - deleted].state));
+            assert!(find([&workers[deleted]], "shop", "web").is_none());
+        }
+    }
 
     #[test]
     fn an_instance_has_stopped_when_the_next_one_runs() {
@@ -114,14 +169,7 @@ mod tests {
             containers: [("c".to_owned(), instance)].into(),
             ..model::View::default()
         };
-        let shared = Arc::new(PodState {
-            pod: watch::Sender::default(),
-            view: watch::Sender::new(view),
-            handle: RwLock::default(),
-            probes: Default::default(),
-            activity: Arc::default(),
-            cooldown: Arc::default(),
-        });
+        let shared = state(Pod::default(), view);
         let stopped = |attempt| Arc::clone(&shared).stopped("c".into(), attempt).now_or_never();
         assert_eq!([stopped(0), stopped(1)], [Some(()), None]);
     }

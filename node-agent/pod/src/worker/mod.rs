@@ -56,6 +56,7 @@ pub(crate) fn start(
         probes: Default::default(),
         activity: Arc::default(),
         cooldown: Arc::default(),
+        is_removed: Default::default(),
     });
     let span = info_span!(parent: None, "pod", namespace = pod::namespace(&pod), name = pod::name(&pod));
     let publisher = span.in_scope(|| publish::start(Arc::clone(&context)));
