@@ -36,6 +36,8 @@ use crate::{
 /// The steady time between two updates of a pod. It bounds the API requests and the writes of a pod that
 /// changes all the time, or whose objects do.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
+/// The steady rate of the updates of a pod with large volumes.
+const UPDATE_BYTES_PER_SECOND: u32 = 4 << 20;
 /// A pod that was quiet gets ten updates without a pause.
 const UPDATE_BURST: Duration = UPDATE_INTERVAL.saturating_mul(10);
 
@@ -113,8 +115,8 @@ impl Refresher {
                 };
                 let pod = latest();
                 // Boxed, so that the task is small while it waits.
-                Box::pin(update(&context, &pod, freshness)).await;
-                bucket.spend(UPDATE_INTERVAL);
+                let bytes = Box::pin(update(&context, &pod, freshness)).await;
+                bucket.spend(update_cost(bytes));
                 let delay = bucket.delay();
                 if !delay.is_zero() {
                     tokio::time::sleep(delay).await;
@@ -134,13 +136,20 @@ impl Refresher {
     }
 }
 
-async fn update(context: &Context, pod: &Pod, freshness: Freshness) {
+fn update_cost(bytes: u64) -> Duration {
+    UPDATE_INTERVAL.max(Duration::from_secs(bytes) / UPDATE_BYTES_PER_SECOND)
+}
+
+/// Updates the volumes of a pod. Returns their bytes, all of which were compared or written.
+async fn update(context: &Context, pod: &Pod, freshness: Freshness) -> u64 {
+    let mut total = 0;
     let dirs = context.config.dirs.pod(pod);
     let fields = Fields::default();
     for volume in payload_volumes(pod).collect::<Vec<_>>() {
         let path = dirs.data.join(SCRATCH).join(&volume.name);
         match payload::collect(context, pod, volume, &fields, freshness).await {
             Ok((files, bytes)) => {
+                total += bytes as u64;
                 let dir = path.clone();
                 let group = fs_group(pod);
                 let _permit = WRITES.acquire(namespace(pod)).await;
@@ -159,6 +168,7 @@ async fn update(context: &Context, pod: &Pod, freshness: Freshness) {
             Err(error) => debug!(?path, error = chain(&error), "look at a volume's objects"),
         }
     }
+    total
 }
 
 fn payload_volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
