@@ -97,6 +97,8 @@ fn erase() {
 
 /// Formats a line that is shorter than `columns`: one that wraps could not be erased.
 fn line(verb: &str, (done, total): (u64, u64), columns: usize) -> String {
+    // Bytes that are sent again count twice.
+    let done = done.min(total);
     let mut line = verb.to_owned();
     if total > 0 {
         let share = |of: usize| (u128::from(done) * of as u128 / u128::from(total)) as usize;

@@ -17,8 +17,9 @@ use crate::{
     provenance::Provenance,
 };
 
-/// The room that an archive's blobs and its unpacked layers may need, in multiples of its size.
-const ROOM_PER_BYTE: u64 = 5;
+/// The room that an archive's blobs and its unpacked layers may need, in multiples of its size. It is
+/// generous, because the size of a compressed layer is unknown until it is unpacked.
+const ROOM_PER_BYTE: u64 = 32;
 
 /// Images whose layers are verified and unpacked, and which have no names in the store yet.
 pub struct Import {

@@ -42,7 +42,7 @@ pub async fn run(target: &Target, own: Option<OwnNode>, source: Source, name: Op
     let push_progress = Progress::default();
     // If the unpacking fails, this task ends with the command's runtime.
     let start_sending = |remote: &Remote| {
-        tokio::spawn(send_blobs(
+        tokio::spawn(send_first_blobs(
             remote.clone(),
             own.clone(),
             archive.clone(),
@@ -66,7 +66,16 @@ pub async fn run(target: &Target, own: Option<OwnNode>, source: Source, name: Op
     match &target.remote {
         Ok(remote) => {
             let sending = sending.unwrap_or_else(|| start_sending(remote));
-            for (upload, sent) in progress::show("pushing", &push_progress, sending).await?? {
+            let (uploads, mut first) = progress::show("pushing", &push_progress, sending).await??;
+            for upload in uploads {
+                let sent = match first.take() {
+                    Some(sent) => sent,
+                    None => {
+                        let progress = Progress::default();
+                        let sending = push::send_blobs(remote, own.as_ref(), &upload, &progress);
+                        progress::show("pushing", &progress, sending).await
+                    }
+                };
                 match async { finish_push(target, remote, &upload, sent?).await }.await {
                     Ok(()) => pushed.push(upload),
                     Err(error) if may_stay_local(target, remote, &upload, &error).await => {
@@ -122,19 +131,20 @@ pub fn check_name(base: &std::path::Path, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Sends the blobs of an archive's images. Returns each image with the bytes that were sent for it.
-async fn send_blobs(
+/// Returns the images of an archive, and the bytes that were sent of the first one's blobs. The others wait
+/// for its manifests, because blobs that no manifest names expire.
+async fn send_first_blobs(
     remote: Remote,
     own: Option<OwnNode>,
     archive: Arc<Archive>,
     progress: Progress,
-) -> Result<Vec<(Upload, Result<u64>)>> {
-    let mut images = Vec::new();
-    for upload in spawn_blocking(move || archive.uploads()).await?? {
-        let sent = push::send_blobs(&remote, own.as_ref(), &upload, &progress).await;
-        images.push((upload, sent));
-    }
-    Ok(images)
+) -> Result<(Vec<Upload>, Option<Result<u64>>)> {
+    let uploads = spawn_blocking(move || archive.uploads()).await??;
+    let sent = match uploads.first() {
+        Some(first) => Some(push::send_blobs(&remote, own.as_ref(), first, &progress).await),
+        None => None,
+    };
+    Ok((uploads, sent))
 }
 
 /// Names an image in the cluster, after `sent` bytes of its blobs.
