@@ -4,6 +4,7 @@
 
 #[path = "../../../node-agent/streaming/src"]
 mod streaming {
+    pub mod input;
     pub mod spdy;
 }
 // Again, for the client's side: they are private to `spdy`.
@@ -15,7 +16,10 @@ mod client {
 
 use std::{collections::HashMap, io::Cursor};
 
-use streaming::spdy::{Connection, Stream};
+use streaming::{
+    input,
+    spdy::{Connection, Stream},
+};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin + 'static {}

@@ -75,14 +75,17 @@ pub async fn resolve(store: &ImageStore, reference: &Reference, keyring: &Keyrin
     pull.try_sources::<DigestOnly>(&mut Answers::default()).await
 }
 
+/// The result of a try, with the digests that the name leads to, outermost first.
+type Tried<T> = Result<(T, Vec<String>), Error>;
+
 /// The work of a try.
 trait Operation {
     type Output: Send;
     /// Whether the work goes beyond resolving the name.
     const FETCHES_CONTENT: bool;
 
-    /// Does the work. Also returns the digests that the name leads to, outermost first.
-    fn run<'a>(puller: &'a Puller<'a>) -> BoxFuture<'a, Result<(Self::Output, Vec<String>), Error>>;
+    /// Does the work.
+    fn run<'a>(puller: &'a Puller<'a>) -> BoxFuture<'a, Tried<Self::Output>>;
 }
 
 struct WholeImage;
@@ -91,8 +94,8 @@ impl Operation for WholeImage {
     type Output = Image;
     const FETCHES_CONTENT: bool = true;
 
-    fn run<'a>(puller: &'a Puller<'a>) -> BoxFuture<'a, Result<(Image, Vec<String>), Error>> {
-        Box::pin(async move { puller.pull().await })
+    fn run<'a>(puller: &'a Puller<'a>) -> BoxFuture<'a, Tried<Image>> {
+        Box::pin(puller.pull())
     }
 }
 
@@ -102,7 +105,7 @@ impl Operation for DigestOnly {
     type Output = String;
     const FETCHES_CONTENT: bool = false;
 
-    fn run<'a>(puller: &'a Puller<'a>) -> BoxFuture<'a, Result<(String, Vec<String>), Error>> {
+    fn run<'a>(puller: &'a Puller<'a>) -> BoxFuture<'a, Tried<String>> {
         Box::pin(async move {
             let session = &puller.session;
             let name = puller.tag_or_digest();
