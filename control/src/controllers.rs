@@ -165,8 +165,8 @@ impl Api for ControllerApi {
             if let Some(remote) = self.remote(r) {
                 let listed = self.send(Method::GET, &remote, (namespace, ""), None).await?;
                 let items = listed["items"].as_array().into_iter().flatten();
-                // Namespace deletion deletes whatever is listed, so a server that ignores the namespace must not
-                // be trusted.
+                // Namespace deletion deletes whatever is listed, so a server that ignores the namespace must
+                // not be trusted.
                 let items =
                     items.filter(|item| namespace.is_empty() || item["metadata"]["namespace"] == namespace);
                 return Ok(items.cloned().map(Arc::new).collect());

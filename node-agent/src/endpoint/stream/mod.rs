@@ -276,7 +276,7 @@ impl Node for Streams {
                 .any(|(_, spec)| spec.name == container && spec.stdin_once == Some(true));
             let detached = CancellationToken::new();
             let stopped = shared.stopped(container.to_owned(), attempt);
-            // An attachment has no command that could fail: the pod's status reports how the container exited.
+            // An attachment has no command that could fail: the pod's status reports the container's exit.
             let exit = detached.clone().run_until_cancelled_owned(stopped).map(|_| Ok(0));
             let control = Control {
                 handle,

@@ -33,8 +33,8 @@ impl skiff_ingress::Connector for Connector {
         Box::pin(async move {
             let client = client_of(reach);
             if let Some(node) = self.dialer.remote(backend.ip()) {
-                // Relay connections are pooled with the Service proxy's, so they must outlive the HTTP proxy's
-                // runtimes.
+                // Relay connections are pooled with the Service proxy's, so they must outlive the HTTP
+                // proxy's runtimes.
                 let opening = self
                     .runtime
                     .spawn(async move { node.open(backend, client).await });
