@@ -37,8 +37,8 @@ VIEWS = [
 ]
 
 
-def why(arguments: str, says: str, status: int = 3) -> Row:
-    return Row(f"skiff why {arguments}", f"exits {status} skiff why {arguments}", says, is_repeatable=True)
+def why(arguments: str, says: str) -> Row:
+    return Row(f"skiff why {arguments}", f"exits 3 skiff why {arguments}", says, is_repeatable=True)
 
 
 def beside_healthy(*rows: Row) -> list[Row]:
@@ -63,7 +63,8 @@ def wait_for_crashes(stage: Stage) -> None:
 SCENES = [
     Scene("healthy", 200, "apps", (up(), WEB, create_each(lambda n: app(f"app-{n}", 0), lambda n: front(f"app-{n}"))), [
         *VIEWS,
-        why("-A", "(?i)nothing|no problem", status=0),
+        # The status 4 stands for an incomplete diagnosis: the ports of a pod are checked for only 32 of its Services.
+        Row("skiff why -A", "skiff why -A || [ $? = 4 ]", "(?i)nothing|no problem", is_repeatable=True),
         *repeatable(
             Row("skiff dashboard", START_DASHBOARD, "token=", after="finish dashboard"),
             Row("skiff status, remote", "env -u SKIFF_DATA_DIR -u SKIFF_RUN_DIR skiff --kubeconfig remote status", ", ready$",
