@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use skiff_tasks::TokenBucket;
 
 /// The steady pause between rounds, per watcher.
 const PAUSE_PER_WATCHER: Duration = Duration::from_micros(500);
@@ -12,28 +12,19 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// The time in which the bucket fills; a full bucket allows 20,000 deliveries.
 const BURST: Duration = Duration::from_secs(10);
 
-pub(crate) struct Throttle {
-    /// The time at which the bucket is full again.
-    refilled_at: Mutex<Instant>,
-}
+pub(crate) struct Throttle(Mutex<TokenBucket>);
 
 impl Throttle {
     pub fn new() -> Self {
-        Self {
-            refilled_at: Mutex::new(Instant::now()),
-        }
+        Self(Mutex::new(TokenBucket::new(BURST)))
     }
 
     /// Waits until a round may start, and takes its tokens.
     pub async fn admit(&self, watchers: u32) {
-        let pause = self
-            .refilled_at
-            .lock()
-            .saturating_duration_since(Instant::now() + BURST);
+        let pause = self.0.lock().delay();
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;
         }
-        let mut refilled_at = self.refilled_at.lock();
-        *refilled_at = Instant::now().max(*refilled_at) + (PAUSE_PER_WATCHER * watchers).min(MAX_PAUSE);
+        self.0.lock().spend((PAUSE_PER_WATCHER * watchers).min(MAX_PAUSE));
     }
 }
