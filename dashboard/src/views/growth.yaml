@@ -17,6 +17,7 @@ v1 Node nodes Cluster:
 
 v1 Namespace namespaces Cluster:
   - {metadata: {name: a1}}
+  - {metadata: {name: b1}}
   - {metadata: {name: kube-system}}
   - {metadata: {name: leaving-NNNN, labels: {team: NNNN-a}, deletionTimestamp: &past "2020-01-01T00:00:00Z"}}
 
@@ -41,6 +42,9 @@ v1 Pod pods Namespaced:
       ownerReferences: [{controller: true, kind: Job, uid: Job-run-NNNN}]
     spec: {nodeName: down-NNNN, volumes: [{name: data, persistentVolumeClaim: {claimName: wanted-NNNN}}]}
     status: {phase: Running, podIP: 10.0.0.2}
+  # Many Services lead to this pod, and many policies select it.
+  - metadata: {name: shared, namespace: b1, labels: {app: shared}}
+    status: {phase: Running, podIP: 10.0.0.3, conditions: [{type: Ready, status: "True"}]}
   - {metadata: {name: held, namespace: leaving-NNNN, uid: held-NNNN, deletionTimestamp: *past}}
 
 apps/v1 Deployment deployments Namespaced:
@@ -77,6 +81,9 @@ v1 Service services Namespaced:
   - {metadata: {name: typo-NNNN}, spec: {selector: {tier: fronted}}}
   - {metadata: {name: lost-NNNN}, spec: {selector: {key-NNNN: value}}}
   - {metadata: {name: everything}, spec: {selector: {all: apps}}}
+  - metadata: {name: routed-NNNN, namespace: b1}
+    spec: &shared {selector: {app: shared}, ports: [{port: 80, targetPort: 80, protocol: TCP}]}
+  - {metadata: {name: unrouted-NNNN, namespace: b1}, spec: *shared}
 
 discovery.k8s.io/v1 EndpointSlice endpointslices Namespaced:
   - metadata: {name: app-NNNN, labels: {kubernetes.io/service-name: app-NNNN}}
@@ -93,6 +100,8 @@ networking.k8s.io/v1 Ingress ingresses Namespaced:
     status: {loadBalancer: {ingress: [{ip: 192.0.2.1, ports: [{port: 80}, {port: 8080}]}]}}
   - metadata: {name: gone-NNNN}
     spec: {ingressClassName: skiff, defaultBackend: {service: {name: gone-NNNN, port: {number: 80}}}}
+  - metadata: {name: routed-NNNN, namespace: b1}
+    spec: {ingressClassName: skiff, defaultBackend: {service: {name: routed-NNNN, port: {number: 80}}}}
 
 gateway.networking.k8s.io/v1 Gateway gateways Namespaced:
   - {metadata: {name: edge}}
@@ -107,6 +116,7 @@ networking.k8s.io/v1 NetworkPolicy networkpolicies Namespaced:
       podSelector: {matchLabels: {all: apps, app: app-NNNN}}
       policyTypes: [Ingress]
       ingress: [{from: [{podSelector: {matchLabels: {app: not-NNNN}}}, {namespaceSelector: {matchLabels: {team: NNNN-b}}}]}]
+  - {metadata: {name: all-NNNN, namespace: b1}, spec: {podSelector: {}, policyTypes: [Ingress]}}
 
 policy/v1 PodDisruptionBudget poddisruptionbudgets Namespaced:
   - {metadata: {name: app-NNNN}, status: {expectedPods: 1, desiredHealthy: 1}}

@@ -6,7 +6,7 @@ mod proxy;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 use serde_json::{Value, json};
 use skiff_objects::{Conditions as _, PodFacts as _, ServiceFacts as _};
@@ -22,11 +22,39 @@ use crate::{
 
 const POLICY: (&str, &str) = ("networking.k8s.io", "NetworkPolicy");
 
+/// The pods and ports that a Service leads to. Services with the same targets meet the same policies, which
+/// are therefore evaluated once for all of them.
+#[derive(PartialEq, Eq, Hash)]
+struct Targets {
+    namespace: String,
+    selector: Value,
+    /// The protocol and the target port of each port.
+    ports: Vec<[Value; 2]>,
+}
+
+impl Targets {
+    fn new<'a>(service: &Value, ports: impl IntoIterator<Item = &'a Value>) -> Self {
+        let target = |port: &Value| ["protocol", "targetPort"].map(|field| port[field].clone());
+        Self {
+            namespace: service.namespace().to_owned(),
+            selector: service.at("spec.selector").clone(),
+            ports: ports.into_iter().map(target).collect(),
+        }
+    }
+}
+
 pub fn check(case: &Case, report: &mut Report) {
     let routed = proxy::check(case, report);
-    for service in case.subjects_of(&SERVICES) {
-        if !routed.contains(&service.object.key()) {
-            ingress(case, service, report);
+    let mut closures = HashMap::new();
+    for subject in case.subjects_of(&SERVICES) {
+        let service = &*subject.object;
+        let ports = service.items("spec.ports");
+        if routed.contains(&service.key()) || !has_policies(case, service.namespace()) || ports.is_empty() {
+            continue;
+        }
+        let known = closures.entry(Targets::new(service, ports));
+        if let Some(closure) = known.or_insert_with(|| closure(case, service)) {
+            report_closure(subject, closure, report);
         }
     }
     dns::check(case, report);
@@ -125,31 +153,33 @@ fn names(policies: &[Subject]) -> String {
     format!("NetworkPolicy {}", format::some_of(&names))
 }
 
+/// Why no client reaches a Service.
+enum Closure {
+    /// No rule covers a target port.
+    Ports {
+        names: String,
+        /// The name of the policy to add a rule to.
+        first: String,
+    },
+    /// The rules admit only clients that do not exist.
+    Clients { names: String },
+}
+
 /// Checks the policies of one of a Service's pods.
-fn ingress(case: &Case, subject: &Subject, report: &mut Report) {
-    let service = &*subject.object;
-    let namespace = subject.object.namespace();
-    if !has_policies(case, namespace) {
-        return;
-    }
+fn closure(case: &Case, service: &Value) -> Option<Closure> {
+    let namespace = service.namespace();
     let pods = case.evidence.list(&PODS, namespace).unwrap_or_default();
-    let Some(pod) = pods
+    let pod = pods
         .find(namespace, Lookup::PodsBehind(service))
-        .find(|pod| pod.is_ready())
-    else {
-        return;
-    };
+        .find(|pod| pod.is_ready())?;
     let policies = isolating(case, namespace, pod, "Ingress");
-    let rules = policies
+    let first = policies.first()?.object.name().to_owned();
+    let ports = service.items("spec.ports");
+    let mut rules = policies
         .iter()
-        .flat_map(|policy| policy.object.items("spec.ingress"));
-    let is_served = |rule: &&Value| {
-        service
-            .items("spec.ports")
-            .iter()
-            .any(|port| admits_port(rule, port, pod))
-    };
-    let rules = Vec::from_iter(rules.filter(is_served));
+        .flat_map(|policy| policy.object.items("spec.ingress"))
+        .filter(|rule| ports.iter().any(|port| admits_port(rule, port, pod)))
+        .peekable();
     let exists = |peer: &Value| match (peer.get("namespaceSelector"), peer.get("podSelector")) {
         (Some(selector), _) => case
             .evidence
@@ -158,44 +188,45 @@ fn ingress(case: &Case, subject: &Subject, report: &mut Report) {
         (None, Some(selector)) => pods.has(namespace, Lookup::SelectedBy(selector)),
         (None, None) => true,
     };
-    if policies.is_empty() || service.items("spec.ports").is_empty() {
+    let names = names(&policies);
+    if rules.peek().is_none() {
+        return Some(Closure::Ports { names, first });
+    }
+    if rules.any(|rule| rule.items("from").is_empty() || rule.items("from").iter().any(exists)) {
+        return None;
+    }
+    Some(Closure::Clients { names })
+}
+
+fn report_closure(subject: &Subject, closure: &Closure, report: &mut Report) {
+    let service = &*subject.object;
+    let (names, first) = match closure {
+        Closure::Ports { names, first } => (names, first),
+        Closure::Clients { names } => {
+            // This is only a note, because the client may be a Job that does not run now.
+            report.note(format!(
+                "{names} admits only clients with labels that no pod or namespace has, so nothing reaches Service {}. Check its from list.",
+                service.name()
+            ));
+            return;
+        }
+    };
+    let why = format!("{names} admits no client to any of its target ports.");
+    // The clients of a node port on the node's own loopback are always admitted.
+    if service.may_have_node_ports() {
+        report.note(format!(
+            "{}: {why} Only its node's own programs reach it.",
+            subject.title(0)
+        ));
         return;
     }
-    if rules.is_empty() {
-        let why = format!(
-            "{} admits no client to any of its target ports.",
-            names(&policies)
-        );
-        // The clients of a node port on the node's own loopback are always admitted.
-        if service.may_have_node_ports() {
-            report.note(format!(
-                "{}: {why} Only its node's own programs reach it.",
-                subject.title(0)
-            ));
-        } else {
-            let ports = service.items("spec.ports").iter();
-            let ports = Vec::from_iter(
-                ports.map(|port| format!("{}/{}", plain(&port["targetPort"]), port.text("protocol"))),
-            );
-            report.add(subject, Tone::Warn, "BlockedByPolicy", why).advise(
-                "Add an ingress rule for the pod's own port {ports} to NetworkPolicy {policy}.",
-                &[
-                    ("ports", &format::some_of(&ports)),
-                    ("policy", policies[0].object.name()),
-                ],
-            );
-        }
-    } else if !rules
-        .iter()
-        .any(|rule| rule.items("from").is_empty() || rule.items("from").iter().any(exists))
-    {
-        // This is only a note, because the client may be a Job that does not run now.
-        report.note(format!(
-            "{} admits only clients with labels that no pod or namespace has, so nothing reaches Service {}. Check its from list.",
-            names(&policies),
-            service.name()
-        ));
-    }
+    let ports = service.items("spec.ports").iter();
+    let ports =
+        Vec::from_iter(ports.map(|port| format!("{}/{}", plain(&port["targetPort"]), port.text("protocol"))));
+    report.add(subject, Tone::Warn, "BlockedByPolicy", why).advise(
+        "Add an ingress rule for the pod's own port {ports} to NetworkPolicy {policy}.",
+        &[("ports", &format::some_of(&ports)), ("policy", first)],
+    );
 }
 
 /// Whether a rule covers the port of `pod` to which a Service's port leads.

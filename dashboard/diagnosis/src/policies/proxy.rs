@@ -21,7 +21,7 @@ use skiff_resources::{
     network_policy::{End, ProxyFacts, Scope, port_number},
 };
 
-use super::{add_rule, bare_namespace, has_peer, has_policies, isolating, names, objects, peer};
+use super::{Targets, add_rule, bare_namespace, has_peer, has_policies, isolating, names, objects, peer};
 use crate::{
     Case, Report, Subject, Text,
     api::{INGRESS_CLASSES, INGRESSES, PODS, SERVICES},
@@ -32,6 +32,27 @@ use crate::{
     scope::{self, MAX_NAMESPACES, NAMESPACE, SERVICE},
 };
 
+/// The names of the policies that keep the proxy from a port, and the remedy.
+type Obstacle = (String, Text);
+
+/// The obstacles that have been looked for, by the namespace of the sender's stand-in and the target.
+#[derive(Default)]
+struct Obstacles(HashMap<(&'static str, Targets), Option<Obstacle>>);
+
+impl Obstacles {
+    /// Returns what keeps the proxy, as `sender`, from a port of a Service.
+    fn find(&mut self, case: &Case, service: &Value, port: &Value, sender: &StandIn) -> Option<Obstacle> {
+        let mut ports = service.items("spec.ports").iter();
+        let port =
+            ports.find(|own| own["protocol"] == "TCP" && (own["port"] == *port || own["name"] == *port))?;
+        let key = (sender.namespace, Targets::new(service, [port]));
+        let known = self.0.entry(key);
+        known
+            .or_insert_with(|| obstacle(case, service, port, sender))
+            .clone()
+    }
+}
+
 /// Returns `namespace/name` of the Services that were checked as backends.
 pub fn check(case: &Case, report: &mut Report) -> HashSet<String> {
     let services: HashMap<_, _> = case
@@ -40,6 +61,7 @@ pub fn check(case: &Case, report: &mut Report) -> HashSet<String> {
         .collect();
     let mut routed = HashSet::new();
     let mut auth_namespaces = HashSet::new();
+    let mut obstacles = Obstacles::default();
     for route in case.subjects.iter().filter(|subject| routes::is_route(subject)) {
         let mut seen = HashSet::new();
         for (key, port) in backends(route) {
@@ -48,7 +70,7 @@ pub fn check(case: &Case, report: &mut Report) -> HashSet<String> {
                 && is_checked(case, route, service)
             {
                 routed.insert(key);
-                if let Some((policies, remedy)) = obstacle(case, service, port, &CONTROLLER) {
+                if let Some((policies, remedy)) = obstacles.find(case, service, port, &CONTROLLER) {
                     let proxy = if route.resource == INGRESSES {
                         "Ingress"
                     } else {
@@ -68,7 +90,7 @@ pub fn check(case: &Case, report: &mut Report) -> HashSet<String> {
                 case.evidence.skip("authentication servers", &cause);
                 continue;
             }
-            check_auth_service(case, route, (&namespace, &name), port, report);
+            check_auth_service(case, route, (&namespace, &name), port, &mut obstacles, report);
             auth_namespaces.insert(namespace);
         }
     }
@@ -113,6 +135,7 @@ fn check_auth_service(
     ingress: &Subject,
     (namespace, name): (&str, &str),
     port: u16,
+    obstacles: &mut Obstacles,
     report: &mut Report,
 ) {
     let found = case
@@ -126,7 +149,7 @@ fn check_auth_service(
     };
     let is_own = namespace == ingress.object.namespace();
     let sender = if is_own { &CONTROLLER } else { &AUTH_URL };
-    if let Some((policies, remedy)) = obstacle(case, &service.object, &port.into(), sender) {
+    if let Some((policies, remedy)) = obstacles.find(case, &service.object, &port.into(), sender) {
         let why = format!(
             "{policies} does not admit the requests of its auth-url to {}.",
             service.title(0)
@@ -172,12 +195,8 @@ fn samples(case: &Case, service: &Value) -> Vec<Arc<Value>> {
     Vec::from_iter(workloads.map(|workload| Arc::new(workload.object.at("spec.template").clone())))
 }
 
-/// Returns the names of the policies that keep the proxy, as `sender`, from a port of a Service, and the
-/// remedy.
-fn obstacle(case: &Case, service: &Value, port: &Value, sender: &StandIn) -> Option<(String, Text)> {
-    let mut ports = service.items("spec.ports").iter();
-    let port =
-        ports.find(|own| own["protocol"] == "TCP" && (own["port"] == *port || own["name"] == *port))?;
+/// Evaluates the policies for the proxy, as `sender`, and an entry of a Service's `ports`.
+fn obstacle(case: &Case, service: &Value, port: &Value, sender: &StandIn) -> Option<Obstacle> {
     samples(case, service).iter().find_map(|pod| {
         let policies = isolating(case, service.namespace(), pod, "Ingress");
         let first = policies.first()?;
