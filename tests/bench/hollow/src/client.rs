@@ -29,7 +29,7 @@ pub struct Client {
     /// The agent's client.
     pub agent: kube::Client,
     pub tls: Arc<ClientConfig>,
-    stats: Arc<Stats>,
+    pub stats: Arc<Stats>,
 }
 
 impl Client {

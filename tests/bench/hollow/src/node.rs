@@ -128,7 +128,11 @@ impl Node {
             }
         }
         let node = Arc::clone(self);
-        tokio::spawn(async move { node.volumes.refresh(&node.client).await });
+        if options.kubernetes {
+            tokio::spawn(async move { node.volumes.poll(&node.client).await });
+        } else {
+            tokio::spawn(async move { node.volumes.follow(&node.client).await });
+        }
     }
 
     /// Creates a Normal event about the object that `about` refers to.

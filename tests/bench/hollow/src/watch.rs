@@ -239,7 +239,7 @@ fn ends_in_error(events: &[u8]) -> bool {
 }
 
 /// Returns the last resource version in `events`, unless the chunk ends inside it.
-fn last_version(events: &[u8]) -> Option<u64> {
+pub fn last_version(events: &[u8]) -> Option<u64> {
     let digits = &events[VERSION.rfind(events)? + VERSION.needle().len()..];
     str::from_utf8(&digits[..memchr::memchr(b'"', digits)?])
         .ok()?
