@@ -1,5 +1,16 @@
 //! Endpoints that a node of a large cluster does not have yet. The first client asks for them, and all
 //! clients wait.
+//!
+//! | client | waits | after the timeout |
+//! | --- | --- | --- |
+//! | TCP from a pod | before its handshake | refused |
+//! | TCP to a node port | after accept(2) | reset |
+//! | UDP | in the socket's buffer | dropped |
+//! | request to an Ingress or Gateway | before a backend is picked | 503 |
+//! | query for a name of a headless Service | in the DNS server | SERVFAIL |
+//! | PTR query for a pod's or node's address | in the DNS server | answered from the known Services |
+//!
+//! These first connections and UDP flows stay on the userspace path.
 
 use std::{
     fmt,

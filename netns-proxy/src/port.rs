@@ -1,4 +1,7 @@
 //! One port of one service: its balancer and its listeners.
+//!
+//! The listeners are not in the client pods. That would keep connections on a pod's loopback, but is no
+//! faster, and costs a route, a rule set and a listener for each pod.
 
 use std::{
     collections::{HashMap, HashSet},

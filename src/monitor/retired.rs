@@ -1,4 +1,7 @@
-//! Agents and switches that have retired, and drain their connections. See `docs/internals/restarts.md`.
+//! Agents and switches that have retired, and drain their connections. See `node-agent/src/restart`.
+//!
+//! The monitor starts a successor at once. For an upgrade, `skiff up` starts a new monitor, which retires the
+//! agent once the new server is ready. A monitor that is asked to stop ends the draining agents too.
 
 use std::{
     path::{Path, PathBuf},

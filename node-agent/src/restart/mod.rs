@@ -1,8 +1,38 @@
-//! Graceful restarts of the agent and the switch. See `docs/internals/restarts.md`.
+//! Graceful restarts of the agent and the switch. `docs/internals/network.md` has the overview.
 //!
 //! A process has two runtimes. To retire, it ends the one that acts on the cluster and on the node's files
 //! ([`Runtimes::retire`]), and goes on with the one that carries traffic. Its successor begins at
 //! [`Predecessor::find`].
+//!
+//! 1. The old agent retires, and records that for its parent, which starts the next agent.
+//! 2. Blocking calls get a second to end. Then the `fence` goes up, and only then are the locks released.
+//! 3. The new agent fetches the sockets, but does not read them yet. It adopts the pods and lists its
+//!    objects. The Node stays ready. No new pod gets an address, because the old proxy would not know its
+//!    policies.
+//! 4. The old agent stops reading, and the new one begins. Clients in between wait in the sockets' queues.
+//! 5. The old agent exits when no connection draws on its descriptor budget, or after the drain timeout.
+//!
+//! | traffic | passes to the new agent | stays with the old one |
+//! | --- | --- | --- |
+//! | Ingress, Gateways | the listeners | requests and upgraded connections |
+//! | TCP Services, host ports, health checks | the listeners | connections |
+//! | UDP Services, DNS | the sockets; flows are balanced again | replies that are under way |
+//! | relay | the listener | streams; idle connections close |
+//! | egress by sockets | the rules, which point to new listeners | connections and UDP flows |
+//! | tunnel | the device and the socket; sessions are negotiated again | nothing |
+//! | load balancer addresses | the Lease, unless the restart outlasts it | nothing |
+//!
+//! A retired agent follows no changes, so its relay streams outlast the displacement of their peer.
+//!
+//! | failure | result |
+//! | --- | --- |
+//! | no successor connects, or none loads in time | The old agent stops accepting, and drains. |
+//! | the successor exits while it loads | The old agent waits for the next one. |
+//! | one part of the successor does not load in time | The successor takes over, and logs the part. |
+//! | the sockets cannot be passed | The successor kills the retired agents. |
+//! | the run directory is full | The old agent exits instead of retiring. |
+//! | the old agent is killed | Its connections break, and the successor takes over at once. |
+//! | a filesystem hangs | The successor takes over. The old agent may stay as a zombie. |
 
 mod channel;
 mod fence;

@@ -14,6 +14,15 @@
 //!
 //! Redirection is not access control. A caller that changes the address after it was read gains nothing: it
 //! may have sockets of both namespaces.
+//!
+//! The agent takes no part in a call, and a pod can delay only its own. A pod's calls are answered one at a
+//! time; `tests/bench/hostnetwork` measures their cost. `docs/reference/networking.md` has the main limits,
+//! and these hold too:
+//!
+//! - A first datagram that is sent by `sendmsg` with `MSG_NOSIGNAL` is not redirected.
+//! - Another process that shares a replaced socket keeps the old one, as does a call that is blocked on it.
+//! - A replaced UDP socket sends to outside addresses through the node's egress. It returns to the host for
+//!   `connect`, loopback, multicast and broadcast.
 
 mod caller;
 mod calls;

@@ -5,6 +5,19 @@
 //! first request of a connection ─► plan::decide ─┘          └─► 401 NodeDisplaced ─► that machine stops its pods
 //! ```
 //! A server refuses or displaces a key only after a read barrier, so a stale follower never does.
+//!
+//! A join writes the registration. Other keys are judged at their first request:
+//!
+//! - An agent's key is registered if the name has no registration, as after an upgrade or a restore.
+//! - Between two joins, of which the registration lacks one, the later certificate wins, and the other key is
+//!   displaced. If the Node contradicts the dates, the key is refused without being displaced.
+//! - A new key of the node beside a server is refused until the Node is deleted, unless that Node's key is
+//!   revoked or its server was removed or restored elsewhere. It then takes the name, or is displaced if the
+//!   holder is still connected.
+//! - A key from a CertificateSigningRequest or an administrator registers nothing, and works as in Kubernetes
+//!   unless an agent holds the name.
+//!
+//! An expired certificate is renewed, however long ago it expired, if its key still holds the name.
 
 mod plan;
 mod record;

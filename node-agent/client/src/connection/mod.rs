@@ -2,6 +2,11 @@
 //!
 //! `http2.rs` keeps requests from delaying each other. Upgraded streams, such as the tunnel and image
 //! transfers, have their own connections, so no bulk data queues ahead of a heartbeat.
+//!
+//! The server does its part for the Lease: the window for request bodies covers all that an agent has under
+//! way, responses take turns by frame, and little stays unsent in its kernel. After a GOAWAY, a renewed
+//! certificate or a return to this machine's server, new requests use a new connection, and watches stay on
+//! the old one until they end.
 
 mod gzip;
 mod http2;

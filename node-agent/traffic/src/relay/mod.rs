@@ -7,6 +7,11 @@
 //!
 //! While a host is unreachable, connections take the tunnel as packets. Those of routes use the relay inside
 //! the tunnel instead, because only a request to the relay can name their [`identity`].
+//!
+//! A client may stop reading indefinitely, so a peer counts as dead only when it owes a response to data or a
+//! keepalive. A peer without a Node gets no new streams, and its open streams end when another key has its
+//! name. If the relay inside the tunnel fails too, routes dial through the tunnel, and policies see the
+//! address of their node.
 
 mod datagrams;
 mod dial;

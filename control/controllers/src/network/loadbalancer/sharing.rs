@@ -7,6 +7,11 @@
 //!
 //! A Service that the owner does not admit loses the address. A conflict over a port costs nobody the
 //! address: the port stays with the Service whose status lists it.
+//!
+//! The age of a Service at its address is the `lastTransitionTime` of `skiff.dev/AddressFromPool`, which is
+//! at least a second after that of the Services that were there before. A guest's condition has the reason
+//! `Borrowed`. A new Service that requests no address joins one of its own namespace, if the rules allow
+//! that.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

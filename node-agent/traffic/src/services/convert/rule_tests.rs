@@ -1,6 +1,10 @@
 //! The rules that kube-proxy 1.34 applies to Services and EndpointSlices, one in each row. Source:
-//! Kubernetes, `cmd/kube-proxy/app` and `pkg/proxy`. docs/internals/proxy.md lists the rules in which skiff
-//! differs.
+//! Kubernetes, `cmd/kube-proxy/app` and `pkg/proxy`. docs/reference/networking.md lists the rules in which
+//! skiff differs.
+//!
+//! Two further differences are minor. The Service `kubernetes` without endpoints of its family uses those of
+//! the other, and a health check outside `--node-port-address` is accepted and closed. kube-proxy refuses
+//! both.
 
 use serde_json::{Value, from_value, json};
 use skiff_protocol::names::service::{HEADLESS, PROXY_NAME};
