@@ -1,5 +1,9 @@
 //! Admission: refuses pods with demands that this node cannot meet and would otherwise silently ignore.
 //! Reasons and texts are those of the kubelet's admission handlers.
+//!
+//! A node checks every new pod itself, because a pod that sets `nodeName` bypasses the scheduler. A running
+//! pod is not checked again after an agent restart, and after a reboot only for its sysctls, AppArmor profile
+//! and `spec.os`. Unlike the kubelet, the node does not preempt other pods to admit a critical one.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,10 @@
 //! Carries out an in-place resize: gets the new requests allocated, then changes the cgroups of the pod and
 //! its running containers.
+//!
+//! Deferred resizes are granted by priority, then to `Guaranteed` pods, then to the longest waiting. Unlike
+//! in Kubernetes, the pod's `allocatedResources` and `resources` leave out the overhead, and `resources` has
+//! only the pod-level amounts. Without a delegated cgroup, a resize changes only the accounting, the status
+//! and the sampled memory limit.
 
 use std::sync::Arc;
 
