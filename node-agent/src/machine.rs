@@ -1,6 +1,9 @@
 //! The first process of a node that is a machine of its own. It has the node's tree as its root, and holds
 //! the node's PID and IPC namespaces for `hostPID` and `hostIPC` pods and for commands in the node. Like a
 //! supervisor, it outlives the agent.
+//!
+//! Supervisors stay in the host's PID namespace, where commands find them by their records, so ordinary pods
+//! are not below the node's.
 
 use std::{
     convert::Infallible,

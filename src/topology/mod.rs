@@ -3,6 +3,14 @@
 //!
 //! The *layout* is the stored list of nodes, and the *state* says which of them are connected. The module
 //! `local_nodes` changes both.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | `local-nodes.json` in the data directory | the layout: the nodes, their range and their profiles |
+//! | `nodes/node-N` there, and `nN` in the run directory | the directories of node N, except node 1 |
+//! | `nodes/node-N/agent/images` | a link to node 1's image store |
+//! | `topology.json` in the run directory | the state: the flags, the connected nodes and their partitions |
+//! | `switch.sock` there | each connection of the cluster's user makes the switch apply the state |
 
 mod layout;
 pub mod network;

@@ -5,6 +5,10 @@
 //!
 //! The names of containers have the TTL 0, but many clients remember an address anyway. So an address that a
 //! container has released goes only to a successor with its names, until no unused address is left.
+//!
+//! The nodes' interfaces keep the layout's range, so every guard against loopback addresses stays in force. A
+//! *published* address is an alias with the same last byte, which an agent writes into its Node and
+//! translates back when it reads Nodes.
 
 use std::{collections::BTreeMap, fs, net::Ipv4Addr, os::unix::net::UnixStream, path::Path};
 

@@ -1,4 +1,7 @@
 //! The things in which one local node differs from the others.
+//!
+//! `kind create` passes the profiles to the first `skiff up` with the hidden flag `--profile`. A cluster with
+//! profiles has a switch even if it has one node, and each of its nodes is a machine of its own.
 
 use std::{
     collections::BTreeMap,

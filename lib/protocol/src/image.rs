@@ -1,5 +1,5 @@
-//! The messages about cluster images between servers, agents and commands. docs/internals/images.md lists the
-//! requests.
+//! The messages about cluster images between servers, agents and commands. `control/api/src/images` answers
+//! the requests.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,5 +1,13 @@
 //! Decides which images may be deleted without being named by a user. A prune and the garbage collection
 //! share the rule, which is [`Survey::allows_removal`].
+//!
+//! | an image that no local pod uses | may be deleted |
+//! | --- | --- |
+//! | a cluster image that is still needed, and that no holder has confirmed | never |
+//! | imported, and still has a name | never |
+//! | imported, and replaced | if the server has answered that no object names its digest or ID |
+//! | pulled from the cluster, and still has its tag | if a holder has confirmed it |
+//! | any other pulled image | always, also without an answer |
 
 use std::collections::BTreeSet;
 

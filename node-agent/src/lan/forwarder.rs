@@ -1,4 +1,9 @@
 //! Decides where the connections of a kind cluster's pods and nodes lead when they leave the cluster. No I/O.
+//!
+//! A load balancer of the cluster leads to a node port, and a connected container to its published port or
+//! else its own address. Any other address is dialled on the machine, where each cluster's switch listens.
+//! The source is then the machine's outer address, or the gateway while it has none, because some programs
+//! trust 127.0.0.1.
 
 use std::{
     collections::BTreeMap,

@@ -1,5 +1,8 @@
 //! The thread that stays on the machine when a server or agent enters a node with a loopback of its own. It
 //! carries the requests for outside services on the machine's loopback, such as a registry.
+//!
+//! If the node refuses a connection of `lib/http` to a loopback address, this thread sends the request again.
+//! A packet mark or a source address could not single these requests out, because pods can set those too.
 
 use std::{future, io, sync::mpsc, thread};
 

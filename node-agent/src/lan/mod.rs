@@ -6,6 +6,21 @@
 //! a server or agent: connects to the socket             ◄── Report
 //!                    enters the namespaces in it
 //! ```
+//!
+//! ```text
+//! machine     API, Ingress, NodePorts          loopback, DNS, outside
+//!                      ║                                ▲
+//! switch      ═════════▼════ router 10.243.0.1 ═════════╝
+//!                      │ veth               │ veth
+//! nodes       node-1 10.243.0.101    node-2 10.243.0.102
+//!             server, agent, pods    agent, pods
+//! ```
+//!
+//! The machine gets no link, route or rule. Within its namespace an agent works as root does: it masquerades,
+//! and `hostNetwork` pods reach Services. All connections draw on the switch's budget of descriptors.
+//!
+//! An upgrade replaces the switch gracefully. After a crash, the next switch links the nodes' namespaces to a
+//! new router. Nodes, pods and partitions stay, but connections to and from the machine break.
 
 mod api;
 mod balancers;

@@ -3,6 +3,9 @@
 //!
 //! In a kind cluster these servers also know the names of the network. The router then has such servers too,
 //! which get the queries for the files' other addresses.
+//!
+//! The names of the network have the TTL 0. These servers cache other answers and the cluster DNS does not,
+//! so no cached answer hides a new container.
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -2,6 +2,8 @@
 //!
 //! This process stays on the machine and copies the streams. Its child enters the node, and that child's
 //! child is the command.
+//!
+//! The first child stays outside the node's PID namespace, so no pod can reach it.
 
 use std::{
     ffi::OsString,

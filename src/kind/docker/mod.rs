@@ -1,4 +1,4 @@
-//! skiff under the names `docker` and `podman` (`docs/reference/kind.md`). [`run`] answers the commands that
+//! skiff under the names `docker` and `podman` (`docs/guides/kind.md`). [`run`] answers the commands that
 //! name a node of kind or the network `kind`, and leaves all others to the real program.
 
 mod archive;

@@ -1,5 +1,8 @@
 //! Keeps each cluster image on two nodes. This module only adds copies: the surplus copy of a node that
 //! returns stays.
+//!
+//! The audit of the holders checks only sizes. A reader that fails turns to the other holder, and has the
+//! first hash its blob and delete it if it is corrupt.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,9 +1,12 @@
 //! Cluster images: their names are in the store, and their blobs on two nodes. The main path starts at
-//! [`answer`], and for a push goes on in `distribution.rs` and `push.rs`. docs/internals/images.md has the
-//! design.
+//! [`answer`], and for a push goes on in `distribution.rs` and `push.rs`.
 //!
 //! A holder is a node that has an image's blobs, a pin keeps a holder from deleting them, and a copy is one
 //! holder's pinned set.
+//!
+//! The records are below `/skiff-images/` (`catalog.rs`), those of shared downloads below
+//! `/skiff-image-sources/` (`sources.rs`), and those for a registry's outage below `/skiff-image-pulls/`
+//! (`pulls.rs`). The nodes' side is in `node-agent/pull` and `node-agent/image`.
 
 mod catalog;
 mod copies;

@@ -2,7 +2,16 @@
 //! is down.
 //!
 //! One node's report is enough to record who may read a digest, because that node could hand out the image
-//! anyway. A tag is recorded only as `witnesses.rs` confirms it. docs/internals/images.md has the reasoning.
+//! anyway. A tag is recorded only as `witnesses.rs` confirms it.
+//!
+//! A *fingerprint* is the SHA-256 of the registry's or mirror's host, the repository, the node's client
+//! certificate and one set of credentials, which is empty if the registry asked for none. An image is
+//! recalled only for a pod that has one of its digest's fingerprints. Grants belong to digests, so a
+//! repository that turns private does not leak its later images. Fingerprints are not encrypted, so the store
+//! and its backups allow guessing a weak password offline.
+//!
+//! A compromised node can withdraw grants and displace records, which only makes pulls fail during an outage.
+//! A restore brings back the tags and grants of the backup, until the next pull corrects them.
 
 use std::collections::BTreeMap;
 

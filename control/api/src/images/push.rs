@@ -1,4 +1,12 @@
 //! The last step of a push: nodes pin the blobs of a manifest, and only then does its name change.
+//!
+//! 1. The blobs have streamed through the server to the best node of `holders.rs`, which verifies and syncs
+//!    them.
+//! 2. At the manifest, that node pins the blobs, and a second node copies and pins them.
+//! 3. One transaction records the holders and moves the name.
+//!
+//! A crash before the last step changes no name. Blobs without a pin can be collected after an hour, but pins
+//! without a record only by a prune, so the restore of an older backup deletes nothing.
 
 use std::{collections::BTreeSet, time::Duration};
 

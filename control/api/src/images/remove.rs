@@ -1,4 +1,8 @@
 //! Removes names at a user's request, and unused images also for a node whose disk is filling.
+//!
+//! A prune and a node's garbage collection delete by the same rule. Only a prune also deletes pins without a
+//! record, and imports that never had a name. A compromised node can therefore delete the unused replaced
+//! images whose pins it knows, and no image that has a tag.
 
 use std::{collections::BTreeSet, time::Duration};
 

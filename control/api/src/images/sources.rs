@@ -1,4 +1,11 @@
 //! Decides which node downloads a blob from its registry, and from which peer each other node reads it.
+//!
+//! Each node resolves the tag at the registry itself, and then enlists here for each blob. A cached blob's
+//! name includes its repository. Otherwise a tenant's own registry could list a private layer's digest, and a
+//! peer would deliver it.
+//!
+//! A compromised node that knows the repository and a manifest's digest can read that image. It can also
+//! delay the nodes that read from it, or fill their disks until the digest fails.
 
 use serde::{Deserialize, Serialize};
 use skiff_protocol::image::Turn;

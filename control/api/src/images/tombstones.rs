@@ -1,5 +1,8 @@
 //! Ends the records of removed tags. A node runs its copy of a tag that the cluster does not know, because
 //! that is how a restore looks. So a record stays until every node has dropped the tag.
+//!
+//! A node that is away delays this until it answers or its Node is deleted. A machine whose Node was deleted,
+//! and that returns after `MIN_AGE`, can still run its copy.
 
 use std::{collections::BTreeSet, time::Duration};
 

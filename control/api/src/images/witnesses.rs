@@ -1,5 +1,17 @@
 //! Confirms the digest that a node reports for a registry's tag. A witness is a node that the server asks to
 //! resolve the tag again.
+//!
+//! A node that could record a tag would run its own code in other nodes' pods, with their Secrets. So neither
+//! a report nor `status.images` is enough. After a failed confirmation the old digest stays, and the next
+//! pull tries again.
+//!
+//! A node beside a server already has the store and the cluster's keys, so it gains nothing as a witness, and
+//! gets the pod's pull secrets. It resolves in the server's place because only agents know mirrors, insecure
+//! registries and certificates. The node of a removed server counts as a worker.
+//!
+//! If no such node is ready, the oldest workers must agree. Any two nodes would not do, because one machine
+//! with a join token can be two nodes. A worker never gets another pod's Secrets, so the tags of images that
+//! need a pull secret are then not recorded.
 
 use std::{sync::Arc, time::Duration};
 

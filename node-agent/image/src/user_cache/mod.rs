@@ -4,6 +4,9 @@
 //! repository has delivered before. Otherwise a manifest from anybody's registry could name a private layer.
 //! Layers are kept uncompressed under their diff id: inflating takes longer than all else in a cached pull,
 //! and unpacking verifies that digest anyway. No failure of the cache fails a pull.
+//!
+//! Asking the registry whether it has a blob would not replace that rule, because a tenant's own registry can
+//! say yes.
 
 mod folder;
 #[cfg(test)]

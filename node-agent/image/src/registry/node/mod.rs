@@ -1,5 +1,7 @@
 //! The files with which scripts configure the pulls of a kind node: containerd's `certs.d`, the trusted CAs,
 //! the kubelet's `config.json` and `/etc/hosts`. Each pull reads them again.
+//!
+//! Pods can write these files, so one connection has either them or the user's logins, never both.
 
 mod files;
 mod hosts_file;
