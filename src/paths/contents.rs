@@ -1,4 +1,20 @@
 //! Tells skiff's files in the data and run directories from those of the user, and removes only the former.
+//!
+//! Once skiff uses a directory, `agent` and the regular files with the names in `IN_DATA` and `IN_RUN` are
+//! its own. Each command that removes or replaces them first proves that they are this cluster's, and not in
+//! use:
+//! - `down` needs a matching pair of directories, and a file that only skiff writes. It stops the processes,
+//!   locks `server.lock` and `forwarder`, and refuses while a pod runs from another run directory.
+//! - `down --purge` also removes `store` and `pki` only if skiff's files are in them, and of `logs` and
+//!   `snapshots` only skiff's files.
+//! - `server reset` only moves files. It locks `server.lock`, and refuses while a monitor runs or if it would
+//!   move a mount point.
+//! - `restore` and `snapshot restore` lock `server.lock`, and need a store that no server has written. For
+//!   `restore`, existing keys must be the backup's, unless the `pki` has no CA key.
+//! - `server --recover` locks the store, and needs a confirmation.
+//! - `server --join` locks `server.lock`, and refuses a directory that holds a cluster.
+//! - `agent --join` replaces `node.kubeconfig` and `cluster.json` only if the token's cluster accepts the
+//!   node, and has the settings of any server in this data directory.
 
 use std::{
     fs,

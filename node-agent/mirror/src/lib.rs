@@ -4,14 +4,32 @@
 //! source ── listing ──► plan ── hashes ──► diff ── blocks ──► fill ──► apply ──► verify ──► label
 //! ```
 //!
-//! The main paths are in `send.rs`, `receive.rs` and `local.rs`. `docs/internals/mirror.md` has the formats,
-//! and the argument that no change is missed. The crate's terms:
+//! The main paths are in `send.rs`, `receive.rs` and `local.rs`. `source.rs` has the argument that no change
+//! is missed, and `replica.rs` the atomic update. The crate's terms:
 //! - A *pass* is one update of a *replica*, the copy. It is *live* if the source may change meanwhile, and
 //!   otherwise *still*.
 //! - A *label* is the caller's name for the exact and durable result of a still pass.
 //! - A *stamp* is a hash of an inode's identity, size and times, which changes with any write.
 //! - The *stage* holds the changes of an atomic pass until they are committed, and the *ballast* reserves the
 //!   space to apply them.
+//!
+//! A pass has these steps:
+//! 1. The source sends its sorted listing in pages. Pages that the replica has already travel as hashes.
+//! 2. The replica merges the listing, its tree and its index into a plan, and checks free bytes and inodes.
+//! 3. For each file that may differ, it sends the hashes of its blocks and gets the blocks that differ. A
+//!    renamed file is sent again. A local pass on XFS or Btrfs clones files over 1 MiB instead.
+//! 4. Both ends compare a digest of each such file. The replica compares its tree with the listing. In a
+//!    still pass the source walks again too, and fails if an inode has changed.
+//! 5. The replica syncs its filesystem and stores the label.
+//!
+//! A replica keeps owners as pods see them, modes, modification times, symlinks, hard links, FIFOs, overlay
+//! whiteouts, holes and extended attributes. It does not keep access times, `chattr` flags, Btrfs properties,
+//! space that was allocated but never written, or the labels of SELinux, Smack, IMA and EVM. Sockets and
+//! mount points are left out with a warning. A device, an unreadable entry, an ID that either node does not
+//! map, and an attribute or time that the target cannot store are permanent errors.
+//!
+//! `SKIFF_MIRROR_SEEDS=500` makes the tests run that many random histories, and cut the power of a loop
+//! device at every step.
 
 mod apply;
 mod blocks;

@@ -3,6 +3,11 @@
 //! ```text
 //! unlabelled ── update in place, sync ──► labelled ── stage, sync ──► committed ── redo, sync ──► labelled
 //! ```
+//!
+//! A labelled replica receives into its stage. It then allocates the space that the tree will grow by, syncs,
+//! and commits by replacing `state.json`. Applying the journal can be repeated from any point, and opening
+//! the replica does so. If another writer takes the released space meanwhile, opening fails until there is
+//! room. It never yields a mixed tree.
 
 use std::{
     fs::{self, File, TryLockError},

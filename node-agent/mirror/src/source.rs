@@ -1,4 +1,18 @@
 //! Lists the source, finds the blocks that a replica lacks, and decides when a stamp proves a file's content.
+//!
+//! A file is skipped unread only if the source's stamp and the replica's both equal those in the index. The
+//! source's stamp is taken before the file is read, and is recorded only if any later change must alter it:
+//! - A change during or after the read sets the ctime, which a pod cannot set back.
+//! - A ctime younger than `Limits::settle_time` is not recorded. That covers a change in the same clock tick,
+//!   and a direct write in flight, which is assumed to end within that time.
+//! - The reader waits for the inode's lock, and so for a buffered write that has already set the ctime.
+//! - Each range is written back before it is read, so the next store to a mapped page faults and sets the
+//!   ctime. tmpfs has no writeback, so stamps are recorded only on ext4, XFS and Btrfs. Elsewhere each pass
+//!   reads every file.
+//! - A power cut may keep data but lose times, or the reverse. The boot ID is part of a stamp, so the next
+//!   pass reads both trees.
+//! - A pass begins after the filesystem's clock has passed the index, so each file that an interrupted pass
+//!   wrote has a new stamp. The next pass hashes those files, and so resumes.
 
 use std::{
     fs::File,

@@ -8,6 +8,8 @@
 //!
 //! A copy has the layout of a volume, so the commands that list, export and delete volumes work on it. Each
 //! step is one rename.
+//!
+//! `installed` and `closed` are symlinks to `1 ID EPOCH NANOSECONDS`, which a full disk can hold.
 
 use std::{
     fs::{self, File},

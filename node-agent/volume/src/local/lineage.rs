@@ -3,6 +3,8 @@
 //! A symlink needs no data block, so a volume on a full disk can still be used and moved. A new generation
 //! changes one symlink, in one rename. A directory without any is from an earlier release, and gets a lineage
 //! that follows from its other records.
+//!
+//! The target of each symlink is `1 ID COUNT INCARNATION SECONDS`, in hexadecimal.
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -4,6 +4,11 @@
 //! The ID is in `<data>/volume-owner.json`, in the marker of each `--volume-dir`, and in each volume's
 //! `volume.json`. The marker only keeps a second node out. Release 0.2.0 could not do that, so the volume's
 //! own entry decides whether it may be changed.
+//!
+//! The marker is created exclusively, so one of two first starts wins. A copy of a data directory mounts,
+//! marks and deletes no volume while the data directory that the marker names still lists the `--volume-dir`.
+//! Where that is gone or on another machine, the copy whose agent started last owns the volumes. A clone of
+//! the whole disk cannot be told from its original.
 
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path, time::UNIX_EPOCH};
 

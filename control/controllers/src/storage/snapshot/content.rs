@@ -3,6 +3,9 @@
 //! A content orders its data with a snapshot claim of its own name. Once that claim's volume is filled, the
 //! content records the volume's name as its handle, and from then on trusts only the volume, which no tenant
 //! can write.
+//!
+//! Each step is derived from the stored objects, so a new leader continues after any of them. The claim has
+//! no owner reference, because the garbage collector would ignore the policy `Retain`.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Volumes after a restore of the control plane, as in `docs/guides/lost-machine.md`.
+//! Volumes after a restore of the control plane, as in `docs/guides/backup.md`.
 
 use std::fs;
 
