@@ -1,5 +1,15 @@
-# Publishes a release, its image and its manual when the tag vVERSION is pushed. See
-# docs/reference/installation.md#publish-a-release.
+# Publishes a release, its image and its manual when the tag vVERSION is pushed. It does not wait for
+# ci.yml, but an advisory that deny.toml does not list stops it. A version with a hyphen becomes a pre-release.
+# The .rpm is not signed. The value for SKIFF_RELEASE_URL is the repository's address followed by
+# /releases/download/TAG, which the published install.sh knows.
+#
+# The repository's settings:
+# - The variables DEBFULLNAME and DEBEMAIL name the packages' maintainer.
+# - With the variable IMAGE_REPOSITORY (HOST/NAME), the image is also pushed, with the login in the variable
+#   IMAGE_USER and the secret IMAGE_PASSWORD. Its tag is the version, and the highest final one
+#   is also `latest`.
+# - The source of Pages must be GitHub Actions, and the environment github-pages must admit the tags v*. The
+#   manual is published unless the version is a pre-release, or a higher one has been released.
 name: release
 
 on:

@@ -40,7 +40,7 @@ check_namespaces() {
     local setting='' error
     if [ "$(id -u)" -eq 0 ]; then
         error=$(unshare --mount --net true 2>&1) ||
-            problem "Root cannot create namespaces here ($error)." "In a container, see docs/reference/containers.md."
+            problem "Root cannot create namespaces here ($error)." "In a container, see docs/reference/requirements.md."
         return 0
     fi
     kernel_setting_is kernel.unprivileged_userns_clone 0 && setting=kernel.unprivileged_userns_clone=1
