@@ -1,5 +1,6 @@
 //! The commands that messages advise where the right one depends on the state of the directories. A command
-//! that is advised must be accepted in that state.
+//! that is advised must be accepted in that state. The end-to-end test `repair::advice` checks that by
+//! running the commands of real errors, and `cli::advice_tests` checks that every advised command parses.
 
 use anyhow::anyhow;
 use skiff_control::{OpenError, members::identity::Identity, snapshot::Offline};

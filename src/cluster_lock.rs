@@ -3,6 +3,10 @@
 //! It is an flock(2) on the data directory itself. It therefore needs no disk space, leaves no file, and ends
 //! with a killed command. A purge deletes the directory, so a command that gets the lock checks that the path
 //! still leads to the directory that it has locked.
+//!
+//! `src/cli/locking.rs` decides the mode of each command. A local node uses the lock of its cluster. A server
+//! or an agent gives the lock up once it has recorded its settings. From then on, `server.lock`, the file
+//! `forwarder` and the store's `LOCK` keep a second one out.
 
 use std::{
     collections::BTreeSet,

@@ -1,8 +1,15 @@
-//! The part of a server or an agent in `skiff upgrade`. [`Daemon::answer`] is the main path, and
-//! `docs/internals/upgrade.md` describes the whole.
+//! The part of a server or an agent in `skiff upgrade`. [`Daemon::answer`] is the main path.
 //!
 //! A *daemon* is a running server or agent. Its *program* is the file at the path from which it was started.
 //! An upgrade replaces the program, and then restarts the daemon. Binaries are identified by their SHA-256.
+//!
+//! The command (`src/commands/upgrade`) posts each operation to `servers/ID/OPERATION` or
+//! `nodes/NAME/OPERATION` below `/skiff/v1/admin/upgrade`. The API server authorizes it, and passes it to
+//! that member or over that node's reverse connection. The binary travels in small requests, because those
+//! take the paths that servers and nodes already have, and each can be repeated at another server.
+//!
+//! A server guards the quorum itself before it restarts. A program is taken for a package's by its directory,
+//! because asking dpkg and rpm would miss every other package manager.
 
 mod program;
 pub mod protocol;

@@ -1,7 +1,8 @@
 //! `skiff upgrade`: brings every server and agent to a new binary, one at a time. [`run`] is the main path.
 //!
-//! The command keeps no state. Each run plans from what the daemons say that they run, so it continues where
-//! any earlier one has stopped.
+//! The command keeps no state and takes no lock. Each run plans from what the daemons say that they run, so
+//! it continues where any earlier one has stopped, and a kill or a restore leaves nothing to repair.
+//! `src/upgrade` is the daemons' part.
 
 mod package;
 mod plan;
