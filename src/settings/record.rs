@@ -1,4 +1,10 @@
 //! The record of the last start, in the data directory.
+//!
+//! Every setting outlives a start, because nobody can tell which ones protect a cluster: a trusted proxy, a
+//! mirror or an address pool may. The record is `up.json` whoever starts, so a cluster keeps its settings
+//! when it becomes a service. A monitor's children get complete command lines and leave the record alone: the
+//! monitor of an earlier release starts them in that way too, and local nodes have values that are derived
+//! from the cluster's.
 
 use std::{fs::File, path::Path};
 

@@ -1,4 +1,9 @@
 //! The text of the systemd units.
+//!
+//! Installed servers and agents run under systemd and not under the monitor, because systemd adds start at
+//! boot and ordering at shutdown. A unit holds the typed and the remembered flags, so that it shows every
+//! protection that it starts with. At shutdown the unit of the pods stops first, while the agent and the
+//! local server still run.
 
 use std::{
     ffi::{OsStr, OsString},

@@ -1,4 +1,7 @@
 //! The UDP and TCP sockets of the cluster DNS.
+//!
+//! This module has its own serve loop over hickory's wire format, because its sockets must be created in the
+//! node namespace.
 
 use std::{
     net::{IpAddr, SocketAddr},

@@ -1,4 +1,8 @@
 //! Finds a backend that accepts the connection.
+//!
+//! Pods are dialled from the node namespace. A socket inside the pod would save a veth pair and connection
+//! tracking, which cost up to 12 % of the proxy's rate in `tests/bench/proxy`. But it would bypass the pod's
+//! own firewall and a sidecar's redirect.
 
 use std::{
     io,

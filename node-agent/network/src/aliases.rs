@@ -8,6 +8,9 @@
 //! 127.243.X.Y ─► in a pod: 240.243.X.Y ─► in its node ─┬─ a node of the cluster: its real address
 //!                                                      └─ else on to the router, which asks a Forwarder
 //! ```
+//!
+//! The addresses are on loopback because an ordinary user can add no route. Kubernetes refuses loopback
+//! addresses in endpoints, so the nodes' interfaces keep other ones.
 
 use std::{
     fmt, io,

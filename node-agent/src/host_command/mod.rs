@@ -5,6 +5,9 @@
 //!            ◄──────────── Grant ────────────
 //! enters it, and executes the command         forwards the API's loopback ports; detaches when the process exits
 //! ```
+//!
+//! The command needs a namespace of its own, because Service translation and egress apply only to packets
+//! that enter the node namespace, as those of pods do.
 
 mod client;
 mod etc;

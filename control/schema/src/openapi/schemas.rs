@@ -1,4 +1,7 @@
 //! Schemas of the types: structure from the published facts, descriptions from `k8s-openapi`.
+//!
+//! The descriptions are read at run time. A generated file would save a few seconds of build time, but would
+//! put Kubernetes' texts into this repository.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,6 +4,9 @@
 //! A quantity is a whole number of nano-units, which covers what Kubernetes keeps (values up to 2^63-1, three
 //! digits below a millionth); finer fractions are rounded away from zero.
 //! Source: the Kubernetes API reference, "Quantity".
+//!
+//! Quantities are not in `skiff-protocol`, because they are all that `skiff-schema` and `skiff-cel` would
+//! need from it, and both are slow to compile.
 
 use std::{cmp::Ordering, fmt, ops::Add, str::FromStr};
 

@@ -1,6 +1,8 @@
 //! The few nftables rules we need, written over netlink: no `nft` program has to be there.
 //!
 //! Source of the numbers: linux/netfilter/nf_tables.h, linux/netfilter/nfnetlink.h.
+//!
+//! Encoding the messages here also avoids linking a GPL library.
 
 mod ageing;
 mod chains;

@@ -1,6 +1,8 @@
 //! An interface of the node namespace whose packets we read and write: a TUN device, or a veth pair with a
 //! packet socket at its far end where /dev/net/tun is closed to us. Both carry large packets behind an
 //! offload header.
+//!
+//! `tun-rs` does not support the offload header on a packet socket, which is why this module exists.
 
 use std::{
     fs::File,

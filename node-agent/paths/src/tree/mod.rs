@@ -3,6 +3,9 @@
 //! The tree is the directory `host` in the data directory. [`files`] gives it the files of a small Linux
 //! system, and [`mounts`] adds the host's programs, the kubelet's paths and the node's [`Mount`]s, in the
 //! agent's mount namespace. Every path that a pod names is resolved within the tree.
+//!
+//! The agent keeps the host's root. An agent inside the tree would need the data directory and the host's
+//! `/proc` there, which every `hostPath` would then show.
 
 mod files;
 mod mounts;

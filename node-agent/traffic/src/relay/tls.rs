@@ -1,4 +1,7 @@
 //! Mutual TLS between agents, with the node certificates that the cluster's CA has signed.
+//!
+//! The relay uses the TLS records of rustls. Encrypting in place would save copies, but every audit would
+//! then have to cover skiff's own nonces and key updates.
 
 use std::{io, sync::Arc};
 
