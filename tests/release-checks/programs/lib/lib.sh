@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Sourced by each program's script, which calls `sandbox` first. See docs/reference/programs.md.
+# Sourced by each program's script, which calls `sandbox` first. See ../README.md.
 set -euo pipefail
 
 # sandbox SOURCE:PACKAGE...: installs the packages, and starts the script again as an ordinary user in new
