@@ -35,7 +35,7 @@ SCHEMALESS = {
     "deprecationWarning": "schemaless",
     "selectableFields": [],
 }
-# Where skiff means to differ from Kubernetes 1.34 on the left: see docs/reference/custom-resources.md.
+# Where skiff means to differ from Kubernetes 1.34 on the left: see docs/reference/extensions.md.
 # Matched against a difference and its request.
 MEANT = {
     "2.0 is an integer": r"expected int, got float64|expected XIntOrString|type float64, expected int64|(generation:|Duplicate value:|self == oldSelf).*\n.*\d\.0\b",
