@@ -8,7 +8,12 @@ PATH is the package kubernetes-validate (a .whl) or its `_definitions.json`; wit
 with pip. It holds the OpenAPI definitions that Kubernetes publishes, for each version. Only facts are taken
 (names, types, list types, keys, merge keys, required fields), no sentence of the documentation.
 
-PROGRAM is a Go program that links the API types, oldest first: see gotypes.py and docs/internals/canonical-form.md.
+PROGRAM is a Go program that links the API types, oldest first: see gotypes.py. The present tables come from
+kube-apiserver 1.34.3 and from helm 4.2.0, which links the types of 1.36. Fields that neither has count as pointers. A
+kube-apiserver 1.37 alone would cover every field.
+
+    micromamba create -y -p k8s -c conda-forge kubernetes-server=1.34.3 kubernetes-helm=4.2.0 etcd
+    python3 control/schema/generate.py k8s/bin/kube-apiserver k8s/bin/helm
 """
 
 import argparse

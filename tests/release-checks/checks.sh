@@ -126,7 +126,7 @@ check_upgrades() { with_ci_build tests/release-checks/upgrade; }
 check_programs() { with_ci_build tests/release-checks/operators; }
 check_growth_on_node() { tests/release-checks/growth; }
 check_volumes() { tests/release-checks/volumes/run --skiff "$SKIFF_BIN" --logs "$out/volumes"; }
-# With the seed of docs/internals/comparison.md, so that the result depends on the commit alone.
+# With a fixed seed, so that the result depends on the commit alone.
 check_differential() {
     with_ci_build tests/compare/differential api --seed 2712
     with_ci_build tests/compare/differential emulated --seed 2712

@@ -1,5 +1,8 @@
 //! Runs the core on threads: "raft" feeds it, "raft-log" writes the log, and each running checkpoint or
 //! snapshot has its own. In a group of several members, "raft" never waits for the disk.
+//!
+//! In a group of one, "raft" writes a short record itself. That saves two context switches, which are a
+//! quarter of a lone client's latency.
 
 use std::{
     convert::Infallible,

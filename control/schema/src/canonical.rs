@@ -2,7 +2,30 @@
 //! again.
 //!
 //! Two objects that a Go client cannot tell apart have the same canonical form.
-//! See `docs/internals/canonical-form.md`.
+//!
+//! Create, update, patch, server-side apply and protobuf bodies all follow these rules:
+//!
+//! | field in Go | sent | stored |
+//! | --- | --- | --- |
+//! | scalar with `omitempty` | `hostNetwork: false`, `value: ""` | absent |
+//! | pointer | `suspend: false`, `replicas: 0`, `emptyDir: {}` | as sent |
+//! | list, map, bytes | `sysctls: []`, `limits: {}` | absent |
+//! | pointer, list or map without `omitempty` | no `rules` in a Role, or `rules: []` | `rules: null` |
+//! | struct that is no pointer | no `resources` | `resources: {}` |
+//! | scalar without `omitempty` | no `status.replicas` in a ReplicaSet | `replicas: 0` |
+//! | time that is no pointer, except `creationTimestamp` | no `lastProbeTime` | `lastProbeTime: null` |
+//! | any | `null`, or Go's zero time | treated as not sent |
+//! | item of a list or map | `args: [""]`, `labels: {a: ""}` | as sent |
+//! | raw JSON | a ControllerRevision's `data` | as sent |
+//! | schema in a CRD | `nullable: false`, `maximum: 2.0`, `default: false` | absent, `2`, as sent |
+//! | base64 | `aGl=`, or with line breaks | `aGk=` |
+//! | quantity | `0.5`, `1024Mi`, `1.2Gi` | `500m`, `1Gi`, `1288490188800m` |
+//!
+//! A manager that applies a zero value owns the field, although the object does not show it. A few lists may
+//! be absent but not empty (`control/resources/src/empty_lists.rs`).
+//!
+//! Objects of earlier releases are served as they were stored, and compared in canonical form. The first
+//! update that changes one normalizes it. `generate.py` writes the facts about Go's types.
 
 use serde_json::{Map, Value};
 

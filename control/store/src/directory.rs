@@ -2,6 +2,8 @@
 //!
 //! A first start that is killed at any point leaves a directory that the next start completes: `FORMAT` is
 //! written atomically, before anything else.
+//!
+//! An old checkpoint is unlinked and never truncated, because someone may be copying it.
 
 use std::{
     fs::{DirBuilder, File, TryLockError},

@@ -3,6 +3,9 @@
 //! A document belongs to the resources that it describes, and lasts for as long as the catalog has exactly
 //! those. The catalog replaces a custom resource whenever the spec, the names or the UID of its definition
 //! change.
+//!
+//! The fingerprint of a custom group is a digest of its names and schemas, and not of generations, which a
+//! restore can reuse. A build parses, converts and encodes one schema at a time, to bound its memory.
 
 mod cache;
 mod rows;

@@ -4,6 +4,27 @@
 //! `codec` refuses to store such an object, but older versions did not. Lists and watches leave it out, GET
 //! and updates fail with the remedy, and a delete works on a placeholder. A node asks for placeholders in its
 //! lists.
+//!
+//! A GET succeeds if the only fault is a depth of 124 to 127 levels. A create under the object's name and a
+//! delete with the policy `Orphan` get 409. A watch sends `DELETED` if the object was readable before, and
+//! when an unreadable Pod is deleted. A collection delete includes the object, unless the selector needs more
+//! than its name and namespace.
+//!
+//! Each reader fails closed:
+//!
+//! - For RBAC, the Node authorizer and tokens, the object grants nothing.
+//! - A webhook, policy or binding fails all writes that it could apply to, except those of
+//!   `admissionregistration.k8s.io`.
+//! - A LimitRange, ResourceQuota or PodDisruptionBudget fails the writes or evictions that it could limit.
+//! - While a quota counts such an object, no recorded usage of its kind falls. A quota that has recorded none
+//!   refuses the writes that it limits.
+//! - The objects of a CRD are not served, and stay in the store even if their namespace is deleted.
+//! - The Node, claim or volume of a pod with claims fails the pod's eviction, because a volume may have to be
+//!   copied first.
+//! - Nodes get only the Secrets of Ingresses that name a readable IngressClass. They treat an unreadable Pod,
+//!   NetworkPolicy or Ingress as undecodable.
+//! - Nothing can be created in such a Namespace, and admission policies fail there.
+//! - A Node's name stays taken, and Pod Security takes the node for rootless.
 
 use std::{borrow::Cow, collections::BTreeMap};
 

@@ -2,6 +2,10 @@
 //!
 //! Nothing runs until a request comes. `scrape` then fetches reports from the nodes concerned, and keeps them
 //! for a moment. A group is not served while an APIService sends any of its versions to another server.
+//!
+//! These groups are not in the catalog and have no APIService, so garbage collection, namespace deletion and
+//! quota never see them, and a chart can register its own. A pod is looked up, by UID, only in the report of
+//! its own node.
 
 mod custom;
 mod resource;

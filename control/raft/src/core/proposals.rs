@@ -1,4 +1,8 @@
 //! Feeds Raft with proposals, membership changes and reads.
+//!
+//! A proposal carries an ID, made of a random number for this run and a counter, so that the member that
+//! proposed it can answer, even a follower. Proposals are not deduplicated, so one that may have been lost is
+//! failed and not sent again.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use raft::{

@@ -1,4 +1,5 @@
-//! Nothing in the server outlives the object that it is about. docs/internals/lifetimes.md has the list.
+//! Nothing in the server outlives the object that it is about.
+//! See "Lifetimes of state" in `docs/internals/shared-resources.md`.
 
 use std::collections::BTreeSet;
 
