@@ -1,4 +1,13 @@
 //! Reads and writes API objects as JSON.
+//!
+//! The leader keeps its state in `kube-system`, so that the next leader goes on with the same orders and
+//! waits:
+//!
+//! | object | content |
+//! | --- | --- |
+//! | Secret `skiff-acme-account-HASH` | the account for one directory |
+//! | Secret `skiff-acme.NAMESPACE` | pending orders with their keys, failures, expiry times and counts |
+//! | ConfigMap `skiff-acme-challenges` | the answers, which are written before the CA is asked to validate |
 
 use std::sync::Arc;
 

@@ -13,6 +13,17 @@
 //! JSON ─► objects ─► gateways, policies (certificates) ─► routes ─► Resolution ─┬─► feed ───► nodes
 //!                                                                               └─► status ─► the leader's writes
 //! ```
+//!
+//! Every server runs a resolver, and nodes watch none of the Gateway API's kinds. So statuses and traffic
+//! follow from the same decision, status writes never reach nodes, limits apply before a node holds anything,
+//! and a node gets only the keys that served Gateways use.
+//!
+//! | change | work |
+//! | --- | --- |
+//! | a route | it is resolved and sent |
+//! | a Service's ports, a namespace's labels | the routes that depend on it are resolved |
+//! | a listener, grant or policy | all routes are resolved, and those that differ are sent |
+//! | endpoints | none, because nodes follow them |
 
 mod certificates;
 mod feed;

@@ -3,6 +3,9 @@
 //!
 //! Safety: sleep never deletes a pod that has a connection, and no connection reaches a pod that sleep has
 //! deleted. Liveness: once the faults end, every held connection is served by the user's number of replicas.
+//!
+//! `SKIFF_SLEEP_SEEDS` replaces the default of 2,000 seeds. A second test removes each safeguard in turn, and
+//! requires a failure.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,4 +1,8 @@
 //! The headers that describe a client to backends.
+//!
+//! `Forwarded`, `X-Forwarded-*` and `X-Real-IP` are replaced, unless the peer is a trusted proxy. The client
+//! is then the rightmost untrusted address. Spellings of these names with underscores or dots are always
+//! removed.
 
 use std::{
     net::{IpAddr, SocketAddr},

@@ -1,5 +1,9 @@
 //! The servers' exchanges with nodes about Services that sleep: demands come in, and questions about activity
 //! go out.
+//!
+//! For a demand, the server waits for a read barrier. It then checks the monitors, the client's egress
+//! policies, and the ingress policies of the recorded pods. If the client may connect, the server writes
+//! Waking and restores the replicas, without the leader. Any node can wake any Service, and keep any awake.
 
 mod activity;
 mod policy;

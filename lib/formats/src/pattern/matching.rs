@@ -3,6 +3,9 @@
 //! The engines of `regex` take time in proportion to the states times the bytes, and cannot be stopped. That
 //! product reaches seconds for one expression, although nearly all matches visit a few states for each byte.
 //! So this module walks the NFA and counts.
+//!
+//! A caller must refuse a request that runs out of steps. If that counted as a mismatch, a client could skip
+//! a protected route.
 
 use std::cell::{Cell, RefCell};
 

@@ -1,4 +1,13 @@
 //! Sends one request to a backend group: balancing, timeouts, and the retries that are always safe.
+//!
+//! | failure | retried |
+//! | --- | --- |
+//! | a connect fails or times out | any request, on each other backend, within `CONNECT_BUDGET` |
+//! | a connection closes before the request is written | any request, up to `MAX_RESENDS` times |
+//! | a connection closes before the response headers | idempotent methods without a body, as often |
+//!
+//! A body is never sent twice. A backend that fails a new connection is ejected as in the Service proxy, and
+//! terminating backends are the last resort.
 
 use std::{
     io,

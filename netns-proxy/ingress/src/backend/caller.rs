@@ -1,5 +1,20 @@
 //! Counts a request as activity of its Service, and holds it while a Service that may sleep has no backend
 //! that accepts.
+//!
+//! A request is held after its access rules, with its body unread. It counts as activity until its response
+//! or upgraded connection ends. Idle and pooled connections do not count.
+//!
+//! | case | result |
+//! | --- | --- |
+//! | a monitor, or a request that a policy denies | wakes nothing; 503, or 500 for an `auth-url` |
+//! | the workload cannot start, or too many clients are held | 503, without the cause |
+//! | the wake timeout or a route's `timeouts.request` passes | 504 |
+//! | `timeouts.backendRequest`, connect and read timeouts | start after the hold |
+//! | a route's `retry` | does not repeat a failed wake |
+//! | weighted backends and canaries | only the chosen Service wakes; a sleeping canary keeps its share |
+//! | an `auth-url` Service | wakes for any client that passes the address rules and rate limits |
+//! | a mirror | wakes and counts, but the request does not wait for it |
+//! | TCP and TLS routes | are held too, and reset on failure; monitors match by source only |
 
 use std::{io, net::IpAddr};
 

@@ -3,6 +3,9 @@
 //! hyper gives each name the case in which the client sent it, even after the proxy has replaced the value,
 //! and its table of spellings cannot be edited. A client could so hide `X-Forwarded-For` from a
 //! case-sensitive backend. The names are therefore corrected in the bytes that hyper writes.
+//!
+//! Other names keep their case between two HTTP/1 connections. Names that arrive over HTTP/2, and trailers,
+//! are written in title case, as in `X-Real-Ip`.
 
 use std::{
     io,

@@ -3,6 +3,14 @@
 //! A connection holds a small allowance without taking a lock. The rest comes from a [`MemoryBudget`], in
 //! which a client address may hold a part of what is free. So a lone client gets far more than a site needs,
 //! and a latecomer still finds room.
+//!
+//! | budget | one client may hold | beyond it |
+//! | --- | --- | --- |
+//! | requests | a quarter of what it leaves free; a trusted proxy as much as it leaves | 503, or a close |
+//! | unsent response heads and HTTP/2 data | as much as it leaves free | 503, or the stream is reset |
+//! | buffers of HTTP/1 connections | as much as it leaves free | a close after the response |
+//!
+//! `Config::memory` sets the sizes of the budgets.
 
 use std::{collections::HashMap, sync::Arc};
 

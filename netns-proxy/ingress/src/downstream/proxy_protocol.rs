@@ -3,6 +3,10 @@
 //!
 //! The header is mandatory for a trusted proxy. If it were optional, a client could write its own through a
 //! proxy that sends none.
+//!
+//! The address in the header is treated like the source of a connection. It is refused if it is forged, and
+//! its `X-Forwarded-*` headers are kept only if it is trusted too. With `LOCAL` or `UNKNOWN`, as in health
+//! checks, the trusted proxy itself is the client.
 
 use std::{io, net::IpAddr, sync::Once};
 

@@ -1,5 +1,8 @@
 //! The path of a request: route it, pass it through its rule, send it, and turn the backend's answer into the
 //! response.
+//!
+//! A rule applies its steps in this order: address rules and rate limits, redirects and CORS preflights, the
+//! body limit, authentication, rewrites, mirrors and buffering.
 
 mod buffering;
 mod cors;

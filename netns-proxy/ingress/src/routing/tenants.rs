@@ -4,6 +4,11 @@
 //! A tenant's index has none of the others' routes, so they cannot change how it reads a path, which access
 //! rules it applies, or how long it takes. The only decision that involves several tenants is
 //! [`Tenants::claimant`].
+//!
+//! A host whose owner has no route there is *reserved*. The owner's wildcard routes and routes without a host
+//! then come before those of other namespaces. A host with many tenants costs one lookup for each tenant that
+//! is older than the matching route. `node-agent/traffic/src/ingress/tests/isolation` checks the isolation
+//! with generated Ingresses and requests.
 
 use std::sync::Arc;
 

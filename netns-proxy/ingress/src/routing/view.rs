@@ -1,4 +1,16 @@
 //! Routes a request within one tenant, in every reading of its path that a backend might use.
+//!
+//! | path | result |
+//! | --- | --- |
+//! | has an invalid escape, or `%00` | 400 |
+//! | on a host with only routes for `/`, no rewrite and no `auth-url` | unchanged, unless it leaves `/` |
+//! | `%2F`, `\` or `;` hides a `..`, or could select another route | 400 |
+//! | in another letter case, selects a route with other access rules | 400 |
+//! | has `..`, or selects another route if it is read literally | normalized |
+//! | starts with `//`, which URL parsers take for a host, and the host has access rules | normalized |
+//! | any other | unchanged |
+//!
+//! `tests/compare/ingress` compares these results with nginx.
 
 use std::sync::Arc;
 

@@ -1,5 +1,8 @@
 //! Compiles the regular expressions of routes a slice at a time. A namespace's changes wait for its own
 //! expressions only.
+//!
+//! Listeners and certificates do not wait. If a listener is renamed or a CA is removed meanwhile, the routes
+//! that named the old one are out of service until their namespace's expressions are compiled.
 
 use std::collections::HashMap;
 

@@ -4,6 +4,10 @@
 //! server ─► stream ─► tables (translate, tls) ─┬─► skiff-ingress (HTTP, TLS, TCP)
 //! Services (services::subscription) ─► backends ┴─► sockets ─► the Service proxy (UDP), annotation of the Node
 //! ```
+//!
+//! The node opens the stream when it sees the headless Service `kube-system/skiff-gateway`, which the leader
+//! keeps while there are Gateways. It keeps its configuration while no server answers. The annotation lists
+//! the open and failed sockets, and a listener is `Programmed` once a ready node has its socket.
 
 mod backends;
 mod compiler;

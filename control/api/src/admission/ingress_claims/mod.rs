@@ -5,6 +5,11 @@
 //! (`skiff_protocol::ingress::claims`). An Ingress without a conflict gets no record, and no clock is
 //! involved. Ingresses of all classes take part, because an administrator may hand any class to the nodes
 //! later.
+//!
+//! Each write compares its new entries with the other namespaces after a read barrier, so writes that follow
+//! each other never tie. Concurrent ones rank by the age of their Ingresses. Existing entries keep their
+//! ranks, but all are new after a change of class, unless the nodes serve both classes. Because an Ingress
+//! without a conflict has no record, tools that compare annotations see no drift.
 
 mod routes;
 mod size;

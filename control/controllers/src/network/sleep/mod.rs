@@ -1,10 +1,23 @@
-//! Scale to zero: puts idle Services to sleep, and follows their wakes. `docs/internals/sleep.md` has the
-//! protocol.
+//! Scale to zero: puts idle Services to sleep, and follows their wakes.
 //!
 //! A reconcile gives the facts from `observe` to the state machine of `skiff-sleep-plan`, and commits its
 //! step. Once the idle time has passed, it runs an `attempt` for the Service's `group`: the Services and
 //! workloads that share its pods. A *withdrawal* empties the group's EndpointSlices before its pods are
 //! deleted, and a *survey* asks all nodes for their activity.
+//!
+//! A Service goes to sleep in these steps:
+//!
+//! 1. The idle time passes without a pod starting, ending or changing readiness. A new leader counts from its
+//!    election.
+//! 2. The leader surveys the nodes. A node that does not answer is not idle.
+//! 3. The Service becomes Draining, and its endpoints are withdrawn. A demand returns it to Awake.
+//! 4. Every node must report that it has applied this withdrawal, and is still idle.
+//! 5. The Service becomes Asleep, and the replicas are saved and set to zero.
+//! 6. The withdrawal ends once all pods terminate, because such pods are neither ready nor serving.
+//!
+//! Each transition is one transaction, conditional on the revisions of the Services and workloads. So a crash
+//! cannot separate the state from the replicas, and a deposed leader's write fails. A leader abandons a drain
+//! that it did not start. Any server can wake a Service (`control/api/src/sleep`).
 
 mod attempt;
 mod claims;
