@@ -1,6 +1,6 @@
 #!/bin/bash
 # The steps of tests/release-checks/vm/nested, in its guest. They run as an ordinary user and then as root.
-# docs/reference/nested.md has the same pods.
+# docs/guides/host-access.md has the same pods.
 # shellcheck disable=SC2317 # Conditions are called by name.
 set -euo pipefail
 [ "$(hostname)" = guest ] || { echo "run tests/release-checks/vm/nested instead" >&2; exit 2; }
