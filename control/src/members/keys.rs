@@ -11,6 +11,13 @@
 //! `pki/keyring.rs` describes how the two CAs relate. The next key for `pki/secrets.key` is stored beside the
 //! record, encrypted with the previous one, until the rotation is finished; all Secrets are encrypted with a
 //! new key under it.
+//!
+//! The record has a stage: the CA's number, and whether the previous CA is still trusted. Members only move
+//! forward, so the restore of an older snapshot reverts no keys.
+//!
+//! `--finish` also ends what began under the old CA. TLS sessions are dropped, because a resumed one is not
+//! verified again. Connections whose certificate the old CA issued are closed, and cached ServiceAccount
+//! tokens are verified again.
 
 use std::time::{Duration, SystemTime};
 

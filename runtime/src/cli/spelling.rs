@@ -2,6 +2,9 @@
 //!
 //! Field names match case-insensitively; keys of maps do not. Unknown fields are skipped. When a field occurs
 //! twice, objects merge and any other value replaces the earlier one.
+//!
+//! A `null` clears an earlier object or list, but not a scalar or `user`. For a required field such as `uid`
+//! it is an error, where runc reads zero. A byte order mark is skipped in UTF-8, and UTF-16 is an error.
 
 use std::{borrow::Cow, fmt, io};
 

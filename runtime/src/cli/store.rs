@@ -1,5 +1,10 @@
 //! State of containers in `--root`: a directory each, with `state.json`, `config.json` and, until it is
 //! started, `start.sock`; `shared.json` for one without a mount namespace of its own.
+//!
+//! `config.json` is written first, because it names the cgroup. The container exists once `state.json` is
+//! renamed into place. Until then it dies with its creator, as an `exec` process does until it runs its
+//! program. Commands refuse a `state.json` that is corrupt or of another version, except that
+//! `delete --force` removes a container with a corrupt one.
 
 use std::{
     fs, io,

@@ -1,4 +1,9 @@
 //! The seccomp agent, which decides on a container's system calls (`SCMP_ACT_NOTIFY`).
+//!
+//! Such a profile becomes two filters. The notifying rules are loaded during `create`, which sends the
+//! listener to the agent, and the others at `start`. So the agent also sees the runtime's calls in between
+//! (`close`, `recvmsg`, `accept4`, `seccomp`). No rule may notify of `write` or `sendmsg`, which pass the
+//! listener on.
 
 use std::{
     io::{self, IoSlice},

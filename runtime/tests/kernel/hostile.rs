@@ -1,5 +1,21 @@
 //! Malicious bundles and images: the public vulnerabilities of runc since 2019, which must not happen here.
-//! `docs/internals/runtime-security.md` lists them with the names of these tests.
+//! Each test names its CVEs. These are the defences:
+//!
+//! - 2019-5736: the binary runs from a read-only mount, an entrypoint that resolves to it is refused, and the
+//!   runtime's processes are not dumpable.
+//! - 2019-16884, 2019-19921: a mount at `/proc` must be a procfs. Below it, only the files that report the
+//!   container's share of the machine may be covered.
+//! - 2021-30465, 2024-45310: mount points are created and attached through descriptors inside the root.
+//! - 2021-43784: messages between the runtime's processes are length-prefixed JSON, so one field cannot
+//!   overflow into the next.
+//! - 2022-24769, 2022-29162: only the capabilities that the configuration lists are inheritable.
+//! - 2023-25809: a read-only `/sys` is recursively read-only.
+//! - 2023-27561, 2023-28642: `/proc` and `/sys` must be plain directories, with no symlink in the path.
+//! - 2024-21626: no descriptor leaks, and a working directory outside the root is refused.
+//! - 2025-31133: masks use the host's `/dev/null`, and only if it is the character device 1:3.
+//! - 2025-52565: a symlink at `/dev/console` is refused, and the terminal must come from a devpts.
+//! - 2025-52881: labels, `oom_score_adj` and sysctls are written through the host's `/proc` before the
+//!   container's mounts are visible, and sysctls only to a procfs.
 
 use std::{
     fs,
