@@ -8,8 +8,8 @@ import { createContext, runInContext } from "node:vm";
 const EXPECTED_PAGES = {
   minikube: "guides/coming-from.html",
   skaffold: "guides/kind.html",
-  gitlab: "guides/gitlab.html",
-  "delete cluster": "guides/delete.html",
+  gitlab: "guides/ci.html",
+  "delete cluster": "guides/install.html",
   uninstall: "guides/install.html",
   upgrade: "guides/upgrade.html",
 };
