@@ -162,7 +162,8 @@ pub enum Locality {
     /// The address must be assigned, or be the wildcard.
     #[default]
     Assigned,
-    /// The address need not be assigned yet.
+    /// The address need not be assigned yet, so that a load balancer's address finds its listener ready after
+    /// a failover.
     Foreign,
 }
 

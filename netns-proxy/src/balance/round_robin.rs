@@ -1,4 +1,7 @@
 //! Derives the slots of the kernel's round robin from a balancer.
+//!
+//! The kernel path cannot use the power of two choices. nftables cannot compare connection counts, and asking
+//! the agent for each connection would cost more than the NAT itself.
 
 use std::{
     collections::HashMap,

@@ -90,7 +90,8 @@ pub use tunnel::{CarryUntil, Kind as TunnelKind, Peer};
 
 /// Every pod's gateway.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
-/// The kernel's default range of source ports, which pods use and the node namespace does not.
+/// The kernel's default range of source ports, which pods use and the node namespace does not. A socket of
+/// the proxy that has a pod's address therefore collides with none of that pod's direct connections.
 const POD_PORTS: RangeInclusive<u16> = 32768..=60999;
 /// Every pod's IPv6 gateway, which each link has separately.
 const GATEWAY_V6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);

@@ -44,7 +44,7 @@ pub(crate) enum Answer {
     NoData,
     /// No such name.
     NoName,
-    /// The name is in this zone, but no services are known yet.
+    /// The name is in this zone, but no services are known yet. The client gets SERVFAIL, so that it retries.
     NotYet,
     /// The name belongs to a service whose endpoints the node lacks.
     Deferred(Arc<Fetch>),

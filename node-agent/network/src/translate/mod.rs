@@ -167,6 +167,8 @@ impl Translation {
     }
 
     /// Replaces an earlier agent's translations. Call it once all services are set, with their listeners.
+    /// With `--proxy-mode userspace` none are set here, so this only removes the earlier rules. Open TCP
+    /// connections still finish on the kernel path.
     pub async fn complete(&self) {
         let mut frontends = self.frontends.lock().await;
         if !self.is_earlier.swap(false, Relaxed) {

@@ -17,7 +17,8 @@ use skiff_pod_spec::selector::selects;
 
 use super::select::PolicyPod;
 
-/// Each scope is a watch with its own connection, so more than these are merged into wider ones.
+/// Each scope is a watch, which takes a stream of the node's API connection and work on the server. More than
+/// these are merged into wider ones.
 const MAX_SCOPES: usize = 8;
 /// The number of peers above which a node watches all pods, which is cheaper than merging their scopes.
 const MAX_PEERS: usize = 4096;
