@@ -1,5 +1,8 @@
 //! `skiff image login`: lets this user's container engines push to the cluster's registry, and advertises it
 //! (KEP-1755).
+//!
+//! `kind create` does not advertise the registry, because Tilt and Skaffold would then push to it, and fail
+//! without this login.
 
 use std::{
     io::Write as _,

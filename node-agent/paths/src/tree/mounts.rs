@@ -1,7 +1,6 @@
 //! Mounts the parts of a node's tree in the agent's mount namespace.
 //!
-//! The agent keeps the host's root, because it needs the data directory and the host's `/proc`. The kernel
-//! resolves each path of a pod again for each container, so that no symlink leads out of the tree.
+//! The kernel resolves each path of a pod again for each container, so that no symlink leads out of the tree.
 
 use std::{
     fs, io,
