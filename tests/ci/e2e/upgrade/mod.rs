@@ -4,6 +4,18 @@
 //! that need one start from a copy of the binary under test, which still checks rolling restarts, and report
 //! the upgrade itself as skipped. A running cluster upgrades only from the previous release, so only the
 //! tests in [`stopped`] take an earlier one.
+//!
+//! The golden files in `tests/golden` were written by the binaries of these commits. The header of each
+//! script lists what it records. `tests/release-checks/upgrade` covers the files of a run directory, which
+//! matter only while its processes run.
+//!
+//! | release | commit | script |
+//! | --- | --- | --- |
+//! | 0.1.0 (folder `v1`) | 48353b6 | `record` |
+//! | 0.2.0 | ae37835 | `record-node` |
+//! | 0.3.0 | 0b21d544 | `record-clusters` |
+//! | 0.4.0 | f06f8a10 | `record-lineage` |
+//! | 0.5.0 | 9df70cb6 | `record-settings` |
 
 mod cluster_files;
 mod command;
