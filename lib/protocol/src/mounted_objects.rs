@@ -3,6 +3,9 @@
 //! A node posts a [`Subscription`] to [`PATH`], and reads one JSON array of [`Object`]s per line. The first
 //! line names the objects whose revision is not the posted one, and later lines those that were created,
 //! changed or deleted since. The node then reads them. To add an object it opens a new stream, on any server.
+//!
+//! Servers keep no session, so a broken connection, a failover and a restore all end in that first
+//! comparison. Changes that have to wait for a rate limit are merged, so the last one always arrives.
 
 use std::time::Duration;
 
