@@ -1,5 +1,8 @@
 //! Errors as clients see them: Kubernetes' `Status` object. Every failure of this crate becomes a [`Status`]
 //! and every `Status` is rendered here.
+//!
+//! The order of members, the escapes and the final newline are those of Kubernetes, because some clients
+//! compare the text.
 
 use std::borrow::Cow;
 

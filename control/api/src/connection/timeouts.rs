@@ -2,7 +2,8 @@
 //!
 //! A connection has one deadline. It is suspended while an authorized request of a known user is open, and
 //! starts again when the last one ends. Nothing else moves it: not bytes, not pings, not anonymous or refused
-//! requests.
+//! requests. So a connection without credentials lasts at most `handshake + idle + linger`, unless RBAC lets
+//! anonymous users have the resource that it asks for.
 
 use std::{sync::Arc, time::Duration};
 

@@ -10,6 +10,10 @@
 //! when an unreadable Pod is deleted. A collection delete includes the object, unless the selector needs more
 //! than its name and namespace.
 //!
+//! A delete with `ignoreStoreReadErrorWithClusterBreakingPotential` does the same as a plain one, but also
+//! needs the verb `unsafe-delete-ignore-read-errors`. It gets 409 if the object is readable, and 422 for a
+//! collection, or with a grace period, a propagation policy or preconditions.
+//!
 //! Each reader fails closed:
 //!
 //! - For RBAC, the Node authorizer and tokens, the object grants nothing.

@@ -1,7 +1,6 @@
 //! Fetches one kind of report from nodes on demand, and shares it between requests.
 //!
-//! Reports are fetched on demand, so that an idle cluster does no work. The built-in groups have no
-//! APIService, so that a chart can register its own.
+//! Reports are fetched on demand, so that an idle cluster does no work.
 
 use std::{
     collections::{HashMap, VecDeque},

@@ -1,7 +1,4 @@
 //! Recovers the state on disk and creates the `RawNode`.
-//!
-//! The log is compacted only up to a durable checkpoint, and only persisted entries are applied. So after a
-//! crash, a local checkpoint's index lies between the start of the log and its last entry.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -6,7 +6,7 @@
 //! it is not in use. So one of the two always sees the other.
 //!
 //! Nodes are reconciled one at a time, so that no two take the same volume. A new leader only has to restart
-//! the unmount timeouts.
+//! the unmount timeouts. A VolumeAttachment that is not named `csi-DIGEST` is left alone.
 
 mod demand;
 mod events;
