@@ -64,6 +64,7 @@ fn save(store: &Store, dir: &Path) -> std::io::Result<()> {
 
 /// Saves a snapshot if `free` allows it. The store shares the disk, and needs space for its next checkpoint
 /// and as much log.
+/// Older snapshots are removed only after the new one is complete, and only those with `NAME_PREFIX`.
 fn save_into(dir: &Path, store: &Store, free: u64) -> std::io::Result<()> {
     if free < 3 * store.stats().live_bytes as u64 + LOG_ALLOWANCE_BYTES {
         let reason = format!("only {free} bytes are free on its disk, and the store needs them");

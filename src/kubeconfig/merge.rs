@@ -3,6 +3,9 @@
 //! The file is edited as text, which keeps comments, order and unknown fields. The result is parsed and
 //! compared with the intended content; a layout that the edit does not fit, such as JSON, is written again in
 //! full, and the original is kept beside it.
+//!
+//! A merge holds kubectl's lock. It replaces a cluster, user or context only if the cluster entry's extension
+//! names this data directory. For kind, it also replaces a context that has neither a cluster nor a user.
 
 use std::{
     fs::File,

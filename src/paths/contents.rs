@@ -15,6 +15,7 @@
 //! - `server --join` locks `server.lock`, and refuses a directory that holds a cluster.
 //! - `agent --join` replaces `node.kubeconfig` and `cluster.json` only if the token's cluster accepts the
 //!   node, and has the settings of any server in this data directory.
+//!   In another cluster, the agent then removes the old pods and keeps the volumes.
 
 use std::{
     fs,

@@ -97,6 +97,8 @@ impl Consent {
 
     /// Purges the stopped node, and lists the deleted and the kept volumes. Returns whether any are kept.
     /// `skiff` is the command for its directories.
+    ///
+    /// Only `--yes` deletes the redirected host paths.
     pub fn purge(&self, store: &Store, policies: &Policies, skiff: &str) -> Result<bool> {
         let mut deleted = Vec::new();
         let mut kept = Vec::new();

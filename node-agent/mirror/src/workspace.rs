@@ -1,4 +1,11 @@
 //! The directories and files of a replica during one pass.
+//!
+//! | in `mirror/`, beside `data/` | content |
+//! | --- | --- |
+//! | `state.json` | the version, the seed, the label, and whether an update is committed |
+//! | `index`, `hashes/` | a cache of stamps and digests by path, and of the block hashes of large files |
+//! | `listing` | the latest listing |
+//! | `plan`, `journal`, `stage/`, `ballast` | the update in progress |
 
 use std::{
     fs::{self, File},

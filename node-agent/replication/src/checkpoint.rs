@@ -1,5 +1,9 @@
 //! Copies a volume on its own node, as it is at one instant: first while its pods run, then the rest while
 //! they are paused.
+//!
+//! No new pod mounts the volume during the pause. Standby updates and backups read the copy in the volume's
+//! `checkpoint/`, which is removed when the volume has neither a standby copy nor a backup repository. A
+//! snapshot, clone or export is made in the same way, in a directory of its own.
 
 use std::{
     path::PathBuf,

@@ -1,4 +1,5 @@
 //! Decides which of a volume's jobs runs next. One runs at a time, because they share the checkpoint.
+//! So a standby copy ages during a backup or move of its volume.
 
 use std::time::Duration;
 

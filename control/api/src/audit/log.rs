@@ -211,6 +211,8 @@ impl RotatingFile {
     }
 
     /// Removes old files that are too many or too old.
+    ///
+    /// The directory may hold the user's own files, so only names of the exact form of a rotated file count.
     fn clean(&self, now: SystemTime) -> io::Result<()> {
         let (stem, extension) = self.parts();
         let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty());

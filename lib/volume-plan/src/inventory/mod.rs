@@ -3,6 +3,18 @@
 //!
 //! Nodes, the controller, the commands and the dashboard all call these two functions. They differ only in
 //! their [`Sight`]: what they have looked at themselves, beyond the records that the cluster has.
+//!
+//! | sight | callers |
+//! | --- | --- |
+//! | `Owner` | the admission of a pod, backups, clones and the owner's report |
+//! | `Scan` | `skiff volume recover` |
+//! | `Listing` | `restore`, `verify`, `failover`, and `status` when the owner is down |
+//! | `Records` | the controller, `status`, `skiff why` and the dashboard |
+//!
+//! Only the owner knows the volume's latest count. So the others find conflicts only after it has reported a
+//! dispute, or among the backups that they listed before a scan. The owner reads the repositories when its
+//! agent starts, when it gets the volume, after a restore, and before each backup. It keeps the result in
+//! memory, because a disk that returns to an earlier state takes its records along.
 
 mod backups;
 mod candidate;

@@ -414,6 +414,9 @@ impl View<'_> {
 
     /// Decides on data that node `from` offers for the copy `id`. Data with a lineage would complete that
     /// copy. Returns the kind of the copy, or `None` if a move has all its data already.
+    ///
+    /// Only the owner may send, in the current epoch, and not during a failover. A standby copy is
+    /// overwritten only by data whose lineage covers it.
     pub fn accept(
         &self,
         from: &str,

@@ -3,6 +3,9 @@
 //!
 //! A volume's content is a set of rows. A read and the act that follows from it are separate steps, so every
 //! actor works on stale state.
+//!
+//! The simulation checks that the owner has every row, that a failover keeps every row from before the stated
+//! time, and that every handover ends.
 
 mod agent;
 mod commands;

@@ -3,6 +3,10 @@
 //!
 //! A restore that has read the index therefore keeps its packs. New index files are written before old ones
 //! are deleted, and those before any pack, so that a kill at any point leaves every backup whole.
+//!
+//! A backup expires only under restic's exclusive lock, and only if a new backup of the same volume, whose
+//! tree has been checked, continues it. While a retention is paused, the controller leaves it out of the
+//! volume's settings, so nothing expires.
 
 use std::{
     collections::{BTreeMap, HashSet},

@@ -69,6 +69,9 @@ impl Store {
     }
 
     /// Returns the volume if it exists, after checking that its content may be replaced.
+    ///
+    /// An import checks before it unpacks, and again under the lock at the rename, because a pod may have
+    /// started meanwhile.
     fn import_target(&self, name: &str, replace: bool) -> Result<Option<Volume>, StoreError> {
         let found = self.find(name)?;
         let Some(volume) = &found else {

@@ -4,6 +4,7 @@
 //! The ID is in `<data>/volume-owner.json`, in the marker of each `--volume-dir`, and in each volume's
 //! `volume.json`. The marker only keeps a second node out. Release 0.2.0 could not do that, so the volume's
 //! own entry decides whether it may be changed.
+//! A machine that gets a copy of `volume-owner.json` passes for this node, so the file must not be copied.
 //!
 //! The marker is created exclusively, so one of two first starts wins. A copy of a data directory mounts,
 //! marks and deletes no volume while the data directory that the marker names still lists the `--volume-dir`.
@@ -153,6 +154,9 @@ impl Store {
 
     /// Takes over a volume directory and all volumes in it from their previous node. A volume that this node
     /// has already is set aside there. Safe to repeat.
+    ///
+    /// The pods of another machine cannot be seen, so only the user's confirmation shows that the volumes are
+    /// not in use.
     ///
     /// # Errors
     /// Fails as [`Store::use_dir`] does, and if a volume's description cannot be replaced.

@@ -25,6 +25,8 @@ impl Store {
     /// # Errors
     /// Returns the first failure, such as a named volume that is not this node's. Running the purge again
     /// continues it.
+    /// A mount or files at a CSI staging or publish path stop the purge before it deletes anything, even with
+    /// `--yes`, because they may be a driver's data.
     pub fn purge(&self, names: &[String], keeps_host_paths: bool) -> Result<(), StoreError> {
         if let Some(path) = skiff_csi::offline::remains(&self.data_dir).pop() {
             return Err(StoreError::CsiRemains(path));

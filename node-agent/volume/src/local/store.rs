@@ -282,6 +282,9 @@ impl Store {
 
     /// Deletes a volume that no pod uses as its PersistentVolume demands, or finishes an interrupted
     /// deletion. For `home` see [`Store::check_absent`].
+    ///
+    /// Refuses if the description names another node, if `binding` is older than the description, or if this
+    /// data directory is a copy of the one that owns the volume.
     pub(crate) fn reclaim(&self, name: &str, home: &Path, binding: Binding) -> Result<(), StoreError> {
         let lock = self.lock()?;
         self.check_unused(name)?;
@@ -326,6 +329,7 @@ impl Store {
 
     /// Removes the files of all volumes and copies whose deletion was interrupted. Their PersistentVolumes
     /// may be gone, and then nothing else would.
+    /// That deletion checked the owner and the holds before it gave the directory the name `.deleted-<name>`.
     ///
     /// # Errors
     /// Returns the first error, after trying all directories.

@@ -245,6 +245,9 @@ pub(crate) fn is_to_be_deleted(volume: &PersistentVolume) -> bool {
 
 /// Deletes the data and then the finalizer. A volume that the provisioner did not create only loses the
 /// finalizer.
+///
+/// The object is read again, and must still have the same UID, be released, have the policy `Delete` and be
+/// in deletion. `Store::reclaim` makes the checks on disk.
 async fn reclaim(context: &Context, volume: &PersistentVolume) -> Result<(), Error> {
     // The watch may be behind, and a retry may come after an administrator has changed the policy.
     let api: Api<PersistentVolume> = Api::all(context.node.client.clone());

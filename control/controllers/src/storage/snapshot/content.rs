@@ -41,6 +41,7 @@ use crate::{
 /// The finalizer of a content. Upstream's controller adds the same one, and leaves its removal to the driver.
 pub const FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
 /// Annotation of a snapshot claim: the UID of the content that created it.
+/// A tenant can create a claim of the same name, so one without this UID is neither used nor deleted.
 const CREATION_ID: &str = "skiff.dev/creation-id";
 /// The period at which a content without a volume is checked.
 const RETRY: Duration = Duration::from_secs(10);
