@@ -72,6 +72,8 @@ fn balancer_host(object: &Value) -> Option<&str> {
     point["ip"].as_str().or(point["hostname"].as_str())
 }
 
+/// Returns the links to a Service's TCP ports, at its load balancer or else at a node. A link uses `https` if
+/// the port's name or `appProtocol` says so, or if its number ends in 443.
 pub fn service_urls(cx: &Context, service: &Value) -> Vec<Url> {
     let of_port = |port: &Value| {
         let is_tls = [port.text("name"), port.text("appProtocol")]

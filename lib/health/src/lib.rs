@@ -6,6 +6,11 @@
 //!
 //! A *finding* is one thing that is wrong, with its remedy. A member *works* if it answers, has caught up,
 //! can write its log and is not about to be stopped.
+//!
+//! Whoever may edit a claim or a Secret can cause a finding about it, but none about the quorum. A node's
+//! certificate is not checked: the node renews it even after its end, and is not ready if it cannot. Nor is
+//! one from a CertificateSigningRequest or in a TLS Secret that skiff did not write, because its owner
+//! chooses the lifetime and renews it.
 
 mod earlier_releases;
 mod facts;

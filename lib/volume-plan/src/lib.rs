@@ -14,6 +14,8 @@
 //!
 //! [`inventory`] has the only comparison of a claim's copies, and [`recovery`] turns its verdict into a
 //! request. [`summary`] derives from the same records what the commands and the dashboard show.
+//! Callers differ only in what they have looked at themselves, so a command, a node and the dashboard cannot
+//! disagree about the same facts.
 //!
 //! [`skiff_protocol::volume`] defines the records and their terms: owner, epoch, placement, report, handover,
 //! seal, lineage and others. Here, an owner *closes* its volume to bar pods from it before the final copy of

@@ -1,5 +1,9 @@
 //! The parts of nftables for reporting denied packets: a counter for each translated destination, and an
 //! error for the sender.
+//!
+//! The policy's table counts what it denies, so that an allowed packet meets no further rule. A denial must
+//! also be counted on the client's node. That node learns of it through the relay, or for a datagram in the
+//! tunnel from the ICMP error "administratively prohibited".
 
 use std::{collections::HashMap, io, net::SocketAddrV4};
 
