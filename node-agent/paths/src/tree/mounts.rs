@@ -1,4 +1,6 @@
 //! Mounts the parts of a node's tree in the agent's mount namespace.
+//!
+//! The kernel resolves each path of a pod again for each container, so that no symlink leads out of the tree.
 
 use std::{
     fs, io,
