@@ -1,14 +1,13 @@
 //! The threads that all servers share.
 //!
-//! Each thread has a single-threaded runtime and its own pool, so a request never crosses threads.
+//! Each thread has its own runtime and pool, so a request never crosses threads. The runtime is tokio's
+//! multi-threaded one with a single worker, because only that runs a woken task next. A message then passes
+//! between the tasks of the client and the backend while it is still in the CPU's cache.
 
 use std::{io, sync::Arc};
 
-use tokio::runtime::Handle;
-use tokio_util::{
-    sync::{CancellationToken, DropGuard},
-    task::TaskTracker,
-};
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio_util::task::TaskTracker;
 
 use super::http::{Builders, builders};
 use crate::{
@@ -53,46 +52,42 @@ impl Worker {
 /// The worker threads. Dropping the value ends them, with all their tasks.
 pub(super) struct Threads {
     pub workers: Arc<[(Arc<Worker>, Handle)]>,
-    _stop: DropGuard,
+    runtimes: Vec<Runtime>,
 }
 
 impl Threads {
     pub fn start(proxy: &Arc<Shared>) -> io::Result<Self> {
-        let stopped = CancellationToken::new();
-        let _stop = stopped.clone().drop_guard();
-        let workers = (0..proxy.config.threads.max(1)).map(|number| {
+        // The value exists from the start, so that it ends the earlier runtimes after an error.
+        let mut threads = Self {
+            workers: Arc::new([]),
+            runtimes: Vec::new(),
+        };
+        for number in 0..proxy.config.threads.max(1) {
+            let mut builder = Builder::new_multi_thread();
+            builder.worker_threads(1).thread_name(format!("ingress-{number}"));
+            threads.runtimes.push(builder.enable_all().build()?);
+        }
+        let start_worker = |runtime: &Runtime| {
             let worker = Arc::new(Worker {
                 proxy: Arc::clone(proxy),
                 pool: Pool::new(proxy.config.budget, proxy.config.timeouts.backend_idle),
                 http: builders(),
                 connections: TaskTracker::new(),
             });
-            let runtime = start_thread(number, Arc::clone(&worker), stopped.clone())?;
-            Ok((worker, runtime))
-        });
-        Ok(Self {
-            workers: workers.collect::<io::Result<_>>()?,
-            _stop,
-        })
+            let swept = Arc::clone(&worker);
+            runtime.spawn(async move { swept.pool.sweep().await });
+            (worker, runtime.handle().clone())
+        };
+        threads.workers = threads.runtimes.iter().map(start_worker).collect();
+        Ok(threads)
     }
 }
 
-/// Starts a worker's thread, which runs until `stopped`, and returns its runtime.
-fn start_thread(number: usize, worker: Arc<Worker>, stopped: CancellationToken) -> io::Result<Handle> {
-    let (started, outcome) = std::sync::mpsc::channel();
-    // The runtime is built on its thread because the caller, in async code, could not drop it after an error.
-    let run = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => {
-            let _ = started.send(Ok(runtime.handle().clone()));
-            runtime.spawn(async move { worker.pool.sweep().await });
-            runtime.block_on(stopped.cancelled());
+impl Drop for Threads {
+    fn drop(&mut self) {
+        // Dropping a runtime would wait for its thread, which async code may not do.
+        for runtime in self.runtimes.drain(..) {
+            runtime.shutdown_background();
         }
-        Err(error) => {
-            let _ = started.send(Err(error));
-        }
-    };
-    std::thread::Builder::new()
-        .name(format!("ingress-{number}"))
-        .spawn(run)?;
-    outcome.recv().map_err(io::Error::other)?
+    }
 }

@@ -18,7 +18,7 @@ use rustls::{
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
-    runtime::{Builder, Handle},
+    runtime::{Builder, Runtime},
 };
 use tokio_rustls::TlsAcceptor;
 
@@ -50,7 +50,8 @@ fn main() -> Result<()> {
     skiff_allocator::use_mimalloc();
     let tls = acceptor(&options)?;
     let threads = thread::available_parallelism()?.get();
-    let workers = (0..threads).map(|_| start_worker()).collect::<Result<Vec<_>>>()?;
+    let start_worker = |_| Builder::new_multi_thread().worker_threads(1).enable_io().build();
+    let workers = (0..threads).map(start_worker).collect::<Result<Vec<_>, _>>()?;
     workers[0].block_on(async {
         tokio::try_join!(
             accept(options.http, None, &workers, &options.backends),
@@ -69,19 +70,11 @@ fn acceptor(options: &Options) -> Result<TlsAcceptor> {
     Ok(Arc::new(config).into())
 }
 
-/// Starts a thread with a single-threaded runtime, so that a request never crosses threads.
-fn start_worker() -> Result<Handle> {
-    let runtime = Builder::new_current_thread().enable_io().build()?;
-    let handle = runtime.handle().clone();
-    thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
-    Ok(handle)
-}
-
 /// Gives the connections to `address` to the workers in turn.
 async fn accept(
     address: SocketAddr,
     tls: Option<TlsAcceptor>,
-    workers: &[Handle],
+    workers: &[Runtime],
     backends: &[SocketAddr],
 ) -> Result<()> {
     let listener = TcpListener::bind(address).await?;
