@@ -177,7 +177,7 @@ impl Proxy {
     /// them.
     ///
     /// # Errors
-    /// If file descriptors have run out.
+    /// If threads or file descriptors have run out.
     pub fn serve(&self, listeners: Vec<TcpListener>) -> io::Result<Server> {
         Server::start(&self.0, listeners)
     }

@@ -4,7 +4,7 @@
 //! multi-threaded one with a single worker, because only that runs a woken task next. A message then passes
 //! between the tasks of the client and the backend while it is still in the CPU's cache.
 
-use std::{io, sync::Arc};
+use std::{io, panic::resume_unwind, sync::Arc, thread};
 
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::task::TaskTracker;
@@ -63,9 +63,7 @@ impl Threads {
             runtimes: Vec::new(),
         };
         for number in 0..proxy.config.threads.max(1) {
-            let mut builder = Builder::new_multi_thread();
-            builder.worker_threads(1).thread_name(format!("ingress-{number}"));
-            threads.runtimes.push(builder.enable_all().build()?);
+            threads.runtimes.push(start_runtime(number)?);
         }
         let start_worker = |runtime: &Runtime| {
             let worker = Arc::new(Worker {
@@ -81,6 +79,19 @@ impl Threads {
         threads.workers = threads.runtimes.iter().map(start_worker).collect();
         Ok(threads)
     }
+}
+
+fn start_runtime(number: usize) -> io::Result<Runtime> {
+    let build = || {
+        let mut builder = Builder::new_multi_thread();
+        builder.worker_threads(1).thread_name(format!("ingress-{number}"));
+        builder.enable_all().build()
+    };
+    // If tokio cannot start the worker, it drops the runtime, which would panic in the caller's async code.
+    thread::scope(|scope| {
+        let building = thread::Builder::new().spawn_scoped(scope, build)?;
+        building.join().unwrap_or_else(|panic| resume_unwind(panic))
+    })
 }
 
 impl Drop for Threads {
