@@ -1,6 +1,6 @@
 //! The API requests behind a node's volumes.
 //!
-//! Pods that start together share one GET of each ConfigMap and Secret. The node then follows their changes on
+//! Pods that start together share the GETs of each ConfigMap and Secret. The node then follows their changes on
 //! skiff's stream of mounted objects. With Kubernetes it reads each once a minute.
 
 use std::{
@@ -32,25 +32,26 @@ const GATHER_DELAY: Duration = Duration::from_millis(50);
 /// A ConfigMap or Secret that is mounted while this value exists.
 #[derive(Default)]
 pub struct Mount {
-    /// When the last GET ended, and the revision that it returned.
+    /// When the last GET began, and the revision that it returned.
     read: tokio::sync::Mutex<Option<(Instant, Revision)>>,
 }
 
 impl Mount {
-    /// Reads the object, unless a GET has ended since the call.
+    /// Reads the object, unless a GET has begun since the call.
     async fn read(&self, client: &Client, object: &Object) {
         let asked = Instant::now();
         let mut read = self.read.lock().await;
-        if read.is_some_and(|(ended, _)| ended >= asked) {
+        if read.is_some_and(|(begun, _)| begun >= asked) {
             return;
         }
+        let begun = Instant::now();
         let plural = match object.kind {
             Kind::ConfigMap => "configmaps",
             Kind::Secret => "secrets",
         };
         let path = format!("/api/v1/namespaces/{}/{plural}/{}", object.namespace, object.name);
         let revision = client.get(&path).await.and_then(|body| last_version(&body));
-        *read = Some((Instant::now(), revision.unwrap_or(ABSENT)));
+        *read = Some((begun, revision.unwrap_or(ABSENT)));
     }
 }
 
@@ -138,7 +139,7 @@ impl Volumes {
         loop {
             sleep(GATHER_DELAY).await;
             tokio::select! {
-                () = self.added.notified() => {}
+                () = self.added.notified() => backoff.reset(),
                 ended = self.stream(client) => {
                     if let Err(error) = ended {
                         client.stats.error(PATH, &error);
