@@ -1,5 +1,5 @@
 //! Recognizes the files, the servers and the nodes of earlier releases. The recovery of their settings needs
-//! modules of higher floors, so it is in `settings::earlier_releases`.
+//! modules of higher layers, so it is in `settings::earlier_releases`.
 
 use anyhow::{Context as _, Result};
 use serde_json::Value;

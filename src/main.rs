@@ -1,7 +1,7 @@
 //! The `skiff` command line: parse, wire, serve, drain. `commands` has one module per command; [`run`] is the
 //! table of contents.
 //!
-//! The modules form floors, which `docs/architecture.md` lists. Each uses only those below it.
+//! The modules form layers, which `docs/architecture.md` lists. Each uses only those below it.
 
 mod advice;
 mod args;

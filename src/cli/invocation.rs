@@ -5,7 +5,7 @@ use std::{ffi::OsString, path::PathBuf};
 use anyhow::Result;
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, parser::ValueSource};
 
-use super::{Cli, Command};
+use super::{Cli, Command, overview};
 use crate::{
     choice::{self, Choice, Selectors, Sourced},
     cluster_lock::ClusterLock,
@@ -30,8 +30,10 @@ impl Invocation {
     /// # Errors
     /// A [`clap::Error`] stands for wrong usage, or for a request for help.
     pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Self> {
+        let words = Vec::from_iter(words);
         let mut root = Cli::command();
-        let matches = root.try_get_matches_from_mut(words)?;
+        let parsed = root.try_get_matches_from_mut(&words);
+        let matches = parsed.map_err(|error| overview::arrange(error, &words))?;
         let command = Cli::from_arg_matches(&matches)?.command;
         let (leaf, leaf_matches) = innermost(&root, &matches);
         let (selectors, config) = selectors(leaf_matches)?;

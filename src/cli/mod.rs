@@ -9,6 +9,7 @@ mod intent;
 mod invocation;
 mod locking;
 pub mod manual;
+mod overview;
 pub mod tips;
 
 use std::{ffi::OsString, path::PathBuf};
@@ -32,13 +33,7 @@ use crate::{
 
 /// Rootless Kubernetes in one binary, without Docker, containerd or etcd.
 #[derive(Parser)]
-#[command(
-    version,
-    propagate_version = true,
-    after_help = "Start here:\n  skiff up                                   start a cluster for this user\n  \
-                  export KUBECONFIG=$(skiff kubeconfig --path)\n  kubectl get nodes\n  \
-                  skiff down                                 stop it; its data stays"
-)]
+#[command(version, propagate_version = true, after_help = overview::START)]
 pub struct Cli {
     /// Cluster to act on; `skiff up` creates it [default: the one that $KUBECONFIG leads to, else the unnamed
     /// one]

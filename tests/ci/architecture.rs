@@ -198,7 +198,7 @@ fn modules_from_the_top() -> Vec<&'static str> {
     let page = include_str!("../../docs/architecture.md");
     let table = page
         .lines()
-        .skip_while(|line| !line.starts_with("| floor of `src/` |"));
+        .skip_while(|line| !line.starts_with("| layer of `src/` |"));
     let rows = table.take_while(|line| line.starts_with('|')).skip(2);
     let cells = rows.map(|row| row.split('|').nth(2).unwrap());
     cells

@@ -73,7 +73,7 @@ ENTRIES = [
     Entry(BOTH, f"{MOUNT} {MASKED_FILES}", ANY, "(?!absent).*", "These files are masked with the node's /dev/null, not the container's."),
     # The pod's network
     Entry(BOTH, "main link eth0 tx_queue_len", "0", "1000", "The link keeps the kernel's default. It has no queue either way."),
-    Entry(BOTH, "main sysctl net/ipv4/tcp_congestion_control", ANY, "reno", "Reno is the fastest on links without loss."),
+    Entry(BOTH, "main sysctl net/ipv4/tcp_congestion_control", ANY, "reno", "BBR, which a namespace inherits, is slow on veth."),
     Entry(BOTH, "main sysctl net/ipv6/conf/(default|eth0)/disable_ipv6", "0", "1", "A pod without an IPv6 address has no link-local one either."),
     # Signals
     Entry(BOTH, "end main is killed", r"2\.\d", r"1\.\d|0\.9", ONE_SECOND, "grace-[01]|forced"),
