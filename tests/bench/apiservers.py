@@ -1,4 +1,4 @@
-"""API servers under load and the output format, shared by the benchmarks `store`, `operators` and `scale`."""
+"""API servers under load and the output format, shared by the benchmarks `store`, `custom-resources` and `scale`."""
 
 import contextlib
 import json
