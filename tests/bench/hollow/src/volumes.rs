@@ -1,7 +1,7 @@
 //! The API requests behind a node's volumes.
 //!
-//! Pods that start together share the GETs of each ConfigMap and Secret. The node then follows their changes on
-//! skiff's stream of mounted objects. With Kubernetes it reads each once a minute.
+//! Pods that start together share the GETs of each ConfigMap and Secret. The node then follows their changes
+//! on skiff's stream of mounted objects. With Kubernetes it reads each once a minute.
 
 use std::{
     collections::HashMap,
