@@ -9,7 +9,6 @@ from rows.stage import Stage
 
 FACTOR = 10
 MAX_GROWTH = 15
-NEXT_SECOND = "the next second, if the previous agent has reported in this one"
 
 # A Bash script, a function, or several steps in order. The output of several is that of the last.
 Step: TypeAlias = "str | Callable[[Stage], object] | tuple[Step, ...]"

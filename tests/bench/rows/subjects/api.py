@@ -169,7 +169,7 @@ SCENES = [
     Scene("watchers", 100, "watchers", ("up", open_watches), [writes("creates", settings(0))]),
     Scene("roles", 300, "bindings", ("up", create_each(binding)), [writes("creates by a bound user", settings(0), "user-0")]),
     Scene("quota", 300, "pods", ("up", create_each(pending_pod), "kubectl create quota all --hard pods=99999",
-                                 "kubectl wait quota/all --for jsonpath={.status.used.pods}"), [writes("pods", pending_pod(0))]),
+                                 "kubectl wait quota/all --for jsonpath={.status.used.pods}=${N/%000/k}"), [writes("pods", pending_pod(0))]),
     Scene("admission", 10, "policies", ("up", create_each(admission_policy, admission_binding), wait_for_type_checks), [
         writes("creates", settings(0)),
     ]),

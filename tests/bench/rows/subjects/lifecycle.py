@@ -4,7 +4,7 @@ import functools
 import pathlib
 
 from envtest import DEFINITIONS, Certificates, Environment
-from rows.model import NEXT_SECOND, Row, Scene, repeatable, without
+from rows.model import Row, Scene, repeatable, without
 from rows.stage import Stage
 from rows.steps import (
     CORE,
@@ -68,7 +68,7 @@ SCENES = [
             Row("skiff snapshot inspect", INSPECT, r" $N \S*secrets$", before="skiff snapshot save saved", after=FORGET),
         ),
         Row("skiff down", "skiff down", "not running", check="exits 1 skiff status", after="up"),
-        Row("skiff up, stopped", "skiff up", "^$N$", before="skiff down", check=COUNT_SECRETS, waits_for=NEXT_SECOND),
+        Row("skiff up, stopped", "skiff up", "^$N$", before="skiff down", check=COUNT_SECRETS),
         Row("skiff up with another issuer", f"skiff up {ISSUER}", "issuer.test/keys", check="kubectl get --raw /.well-known/openid-configuration",
             before="skiff down; openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out key.pem"),
         Row("skiff server", SERVE, "^$N$", before="skiff down", check=COUNT_SECRETS, after="finish server; up"),
@@ -103,7 +103,7 @@ SCENES = [
             check="kubectl get --raw /version", after="skiff down --purge --yes"),
         Row("skiff up", "skiff up --port $PORT --manifests manifests", "^$N$", check="count configmaps -l bench"),
         Row("a new file in effect", (write_each("manifests/secret-{}.json", secret), wait_for_secrets), "^$N$",
-            before="up --manifests manifests", check=COUNT_SECRETS, waits_for="the next look at the directory, and for its files to stop changing"),
+            before="up --manifests manifests", check=COUNT_SECRETS),
         Row("skiff manifests prune", "skiff manifests prune --yes", "^1$", before="up --manifests manifests; find manifests -type f ! -name 0.json -delete",
             check="count configmaps -l bench"),
     ]),

@@ -1,6 +1,6 @@
 """Several nodes and servers on one machine, also while some are dead."""
 
-from rows.model import NEXT_SECOND, Row, Scene, repeatable, without
+from rows.model import Row, Scene, repeatable, without
 from rows.steps import COUNT_SECRETS, UP_OPEN, create_each, dashboard, secret, up
 
 THREE_SERVERS = ("up --servers 3", create_each(secret))
@@ -27,7 +27,7 @@ SCENES = [
         Row("skiff node add", "skiff node add", READY, check=f"kubectl get node {NEWEST}", after=REMOVE_NEWEST),
         Row("skiff node remove", REMOVE_NEWEST, "^$N$", before="skiff node add", check="count nodes --field-selector metadata.name!=node-1"),
         Row("skiff node stop", "skiff node stop 2", "NotReady", check="kubectl get node node-2", after="skiff node start 2"),
-        Row("skiff node start", "skiff node start 2", READY, before="skiff node stop 2", check="kubectl get node node-2", waits_for=NEXT_SECOND),
+        Row("skiff node start", "skiff node start 2", READY, before="skiff node stop 2", check="kubectl get node node-2"),
         Row("skiff node kill", "skiff node kill 2 --evict", "NotReady", check="kubectl get node node-2", after="skiff node start 2"),
         Row("skiff node partition", "skiff node partition 2", CUT_OFF, check=LIST, after="skiff node heal"),
         Row("skiff node heal", "skiff node heal", without(CUT_OFF), before="skiff node partition 2", check=LIST),
